@@ -9,6 +9,8 @@
 const { AsyncLocalStorage } = require("#node").async_hooks
 const { untilAborted } = require("./time.js")
 
+const SERVER_STATUS_IN_TRANS = 1 // a flag of MySQL's protocol
+
 const ending = new AsyncLocalStorage() // the runner of TypeORM that commits or rolls back
 
 // An eviction makes the connection emit an error, which ends the process if nobody listens. The
@@ -41,9 +43,12 @@ async function mysqlTransaction(pool, isolationLevel, body, signal) {
 
   try {
     // If the server ends the transaction, as after a deadlock, later statements must not commit.
-    await connection.query("SET @fencelock_autocommit = @@autocommit, autocommit = 0")
+    const [status] = await connection.query(
+      "SET @fencelock_autocommit = @@autocommit, autocommit = 0",
+    )
     if (isolationLevel) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolationLevel}`)
-    await connection.query("BEGIN")
+    // The next statement begins a transaction, unless the connection's last user has left one open.
+    if (status.serverStatus & SERVER_STATUS_IN_TRANS) await connection.query("BEGIN")
 
     await untilAborted(signal, body(connection))
     signal.throwIfAborted()

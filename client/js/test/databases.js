@@ -19,6 +19,7 @@ const dialects = {
     notes: "CREATE TABLE notes (id int UNIQUE DEFERRABLE INITIALLY DEFERRED)",
     waiting: `SELECT 1 FROM pg_stat_activity
       WHERE datname = current_database() AND wait_event_type = 'Lock'`,
+    unlessPresent: "ON CONFLICT DO NOTHING",
     fenceTable: "fencelock.fence",
     queueAtFence: () => "LOCK TABLE fencelock.fence",
     pass: ({ name, token }) => `SELECT fencelock.advance('${name}', ${token})`,
@@ -33,6 +34,7 @@ const dialects = {
     waiting: `SELECT 1 FROM information_schema.processlist
       WHERE db = DATABASE() AND info LIKE '%FOR UPDATE%' AND id <> CONNECTION_ID()
       /*M! AND time_ms > 50 */ /*!80000 AND time > 1 */`,
+    unlessPresent: "ON DUPLICATE KEY UPDATE id = id",
     fenceTable: "fencelock_fence",
     queueAtFence: (name) => `SELECT 1 FROM fencelock_fence WHERE guard = '${name}' FOR UPDATE`,
     pass: ({ name, token }) => `CALL fencelock_pass('${name}', ${token}, '', TRUE)`,
@@ -41,7 +43,7 @@ const dialects = {
 
 /** Creates a database. schema is that of the fence, and settings are for ALTER DATABASE. */
 export async function database(t, dialect, { schema, settings = [], bouncer } = {}) {
-  const { notes, waiting, rows, fenceTable, queueAtFence, pass } = dialects[dialect]
+  const { notes, waiting, rows, unlessPresent, fenceTable, queueAtFence, pass } = dialects[dialect]
   const created = await control("POST", `${process.env.TEST_RIG}/databases/${dialect}`)
   const url = bouncer ? created.pgbouncer : created.url
 
@@ -69,15 +71,22 @@ export async function database(t, dialect, { schema, settings = [], bouncer } = 
 
   // Creates an account with a balance of 100.
   async function account() {
+    const created = newAccount()
+    await query(`INSERT INTO accounts VALUES (${created.id}, 100)`)
+    return created
+  }
+
+  // Returns an account that has no row yet.
+  function newAccount() {
     const id = randomInt(1000, 2 ** 31)
     const name = `accounts/${id}`
     const set = (balance) => `UPDATE accounts SET balance = ${balance} WHERE id = ${id}`
-    await query(`INSERT INTO accounts VALUES (${id}, 100)`)
 
     return {
       id,
       name,
       set,
+      upsert: `INSERT INTO accounts VALUES (${id}, 0) ${unlessPresent}`,
       note: `INSERT INTO notes VALUES (${id})`,
       notes: async () => (await query(`SELECT id FROM notes WHERE id = ${id}`)).length,
       entry: `INSERT INTO entries (owner) VALUES (${id})`,
@@ -96,7 +105,7 @@ export async function database(t, dialect, { schema, settings = [], bouncer } = 
     }
   }
 
-  return { url, fenceTable, query, pool, account, blocked, unblocked }
+  return { url, fenceTable, query, pool, account, newAccount, blocked, unblocked }
 }
 
 /** Starts a proxy that can reset or silence its clients' connections without telling the database. */

@@ -28,7 +28,7 @@ describe("a pool's connection", () => {
     [pgTransaction, /BEGIN/, "reused"],
     [pgTransaction, /COMMIT/, "reused"],
     [pgTransaction, /COMMIT|ROLLBACK/, "closed"],
-    [mysqlTransaction, /BEGIN/, "reused"],
+    [mysqlTransaction, /autocommit = 0/, "reused"],
     [mysqlTransaction, /COMMIT/, "reused"],
     [mysqlTransaction, /COMMIT|ROLLBACK/, "closed"],
     [mysqlTransaction, /COMMIT|SET autocommit/, "closed"],

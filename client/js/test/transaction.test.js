@@ -55,6 +55,30 @@ const everywhere = {
     await assert.rejects(account.holder(2n ** 62n).transaction(pool, assert.fail), StaleError)
   },
 
+  async "creates its row before its first transaction, or in one"({ pool, db }) {
+    const [before, inside] = [db.newAccount(), db.newAccount()]
+    await pool.query(before.upsert)
+    await before.holder(1).transaction(pool, (tx) => tx.query(before.set(10)))
+
+    for (const balance of [5, 10]) {
+      await inside.holder(1).transaction(pool, async (tx) => {
+        await tx.query(inside.upsert)
+        await tx.query(inside.set(balance))
+      })
+    }
+    assert.deepEqual([await before.balance(), await inside.balance()], [10, 10])
+  },
+
+  async "is refused after an insert between its transactions"({ pool, db }) {
+    const account = db.newAccount()
+    const write = () => account.holder(1).transaction(pool, (tx) => tx.query(account.set(10)))
+    await write()
+    await pool.query(account.upsert)
+
+    await assert.rejects(write(), StaleError)
+    assert.equal(await account.balance(), 0)
+  },
+
   async "takes several locks in any order"({ pool, account, db }) {
     const other = await db.account()
     const holders = [account.holder(1), other.holder(1)]
@@ -356,6 +380,29 @@ const inPostgreSQL = {
 }
 
 const inMySQL = {
+  // They are the pass, the update, the end of the block and COMMIT, two that turn autocommit off
+  // and on, and two for the savepoint.
+  async "sends eight statements to update a row"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    const update = () => account.holder(1).transaction(pool, (tx) => tx.query(account.set(90)))
+    const sent = async () => (await pool.query("SHOW SESSION STATUS LIKE 'Questions'"))[0][0].Value
+    await update() // the first call also asks for the dialect
+
+    const before = await sent()
+    await update()
+    assert.equal((await sent()) - before - 1, 8) // the query counts itself
+  },
+
+  async "does not read from a snapshot that the pool's last user has left"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    const select = `SELECT id FROM notes WHERE id = ${account.id}`
+    await pool.query(`BEGIN; ${select}`)
+    await db.query(account.note)
+
+    const [notes] = await account.holder(1).transaction(pool, (tx) => tx.query(select))
+    assert.equal(notes.length, 1)
+  },
+
   async "closes the table of every lock"({ t, account, db }) {
     const pool = db.pool(t, 1)
     await transaction(pool, asSecond(account.holder(1)), () => {})
