@@ -14,7 +14,7 @@ import (
 var schemas embed.FS
 
 // schemaVersion is the version that the files in schema install.
-const schemaVersion = 1
+const schemaVersion = 2
 
 // Grant allows a PostgreSQL role and its members to pass the fence.
 type Grant struct {

@@ -21,10 +21,19 @@ func (f *Fence) postgresUnprotection(table string) []string {
 		statements = append(statements, "DROP TRIGGER IF EXISTS fencelock_"+trigger+" ON "+table)
 	}
 
-	record := f.localize("fencelock.record_protection")
-	return append(statements, fmt.Sprintf(`DO $$ BEGIN
+	return append(statements, fmt.Sprintf(`DO $$
+DECLARE
+    target CONSTANT regclass := to_regclass('%[2]s');
+    part regclass;
+BEGIN
+    FOR part IN
+        SELECT tgrelid FROM pg_trigger
+        WHERE tgname = 'fencelock_truncate' AND (tgrelid = target OR tgrelid IN (SELECT relid FROM pg_partition_tree(target)))
+    LOOP
+        EXECUTE 'DROP TRIGGER fencelock_truncate ON ' || part;
+    END LOOP;
     IF to_regproc('%[1]s') IS NOT NULL THEN
-        PERFORM %[1]s(to_regclass('%[2]s'));
+        PERFORM %[1]s(target);
     END IF;
-END $$`, record, table))
+END $$`, f.localize("fencelock.record_protection"), table))
 }

@@ -423,9 +423,9 @@ func TestRestoredDumpIsProtected(t *testing.T) {
 		t.Fatalf("restore: %v: %s", err, out)
 	}
 
-	restored.wantInsertKept(token, func() error { return restored.unfenced(openAccount) })
+	restored.wantInsertKept(token+1, func() error { return restored.unfenced(openAccount) })
 	restored.exec(t, "DROP TABLE accounts", keyedAccounts)
-	wantCode(t, "after a rebuild", restored.do(token+1), "FL007")
+	wantCode(t, "after a rebuild", restored.do(token+2), "FL007")
 }
 
 // The holder writes through a view, and neither it nor the fence's owner may look into the table.

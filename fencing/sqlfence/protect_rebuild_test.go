@@ -19,7 +19,7 @@ func (b *bank) rebuild() {
 func TestRebuiltTableStopsItsHolders(t *testing.T) {
 	eachBank(t, func(b *bank) {
 		b.wantAdmitted(b.do(33, debit))
-		for _, token := range []fencing.Token{33, 34} {
+		for _, token := range []fencing.Token{33, 35} {
 			b.rebuild()
 			err := b.do(token, debit)
 			wantCode(b, "after a rebuild", err, "FL007")
@@ -31,7 +31,7 @@ func TestRebuiltTableStopsItsHolders(t *testing.T) {
 			b.wantAdmitted(b.fence.Do(unrelated, b, "orders/42", execAll()))
 
 			b.protect(accounts())
-			b.wantAdmitted(b.do(token, debit))
+			b.wantAdmitted(b.do(token+1, debit))
 		}
 		b.wantAccount("70")
 	})

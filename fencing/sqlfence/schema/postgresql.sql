@@ -1,4 +1,4 @@
--- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- The fence of fencelock, version 2. Running this again is safe, and upgrades an earlier version.
 DO $$
 DECLARE
     schema_name CONSTANT name := 'fencelock';
@@ -27,6 +27,12 @@ BEGIN
                 'in the schema ', other.schema, '. A database has only one, and its code runs with the rights of every holder. ',
                 'Ask the administrator of the database whether this one is to be shared or dropped.');
         END IF;
+    ELSE
+        SELECT relowner::regrole AS owner INTO other FROM pg_class WHERE oid = 'fencelock.installation'::regclass;
+        IF NOT pg_has_role(other.owner, 'USAGE') THEN
+            RAISE insufficient_privilege USING MESSAGE = concat('fencelock: only its owner, ', other.owner,
+                ', may install or upgrade the fence. Run this as that role.');
+        END IF;
     END IF;
 
     IF to_regnamespace(quote_ident(schema_name)) IS NULL THEN
@@ -54,7 +60,7 @@ BEGIN
     );
     COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
 
-    IF (SELECT version FROM fencelock.installation) > 1 THEN
+    IF (SELECT version FROM fencelock.installation) > 2 THEN
         RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: a newer version of the fence is installed. Upgrade this program.';
     END IF;
 END $$;
@@ -65,18 +71,28 @@ CREATE TABLE IF NOT EXISTS fencelock.fence (
     token bigint NOT NULL CHECK (token > 0), -- the highest that was admitted
     xact xid8 NOT NULL,                      -- the transaction that passed last
     predecessor text NOT NULL,               -- identifies the last pass with a lower token; 'bypass' retires the token
-    passes bigint NOT NULL DEFAULT 1         -- rises with each pass
+    passes bigint NOT NULL DEFAULT 1,        -- rises with each pass
+    missing oid[] DEFAULT '{}',              -- the tables in which the holder knows of no row for this lock; NULL until it looks
+    reloads bigint[] NOT NULL DEFAULT '{}'   -- the reloads of the lock's tables that the holder has seen
 );
 
--- The tables that have been protected. A table's name is kept beside its identity, to notice when a copy has taken its place.
+-- The tables that have been protected. A renamed table is found by its OID, and a restored or copied one by its name.
 CREATE TABLE IF NOT EXISTS fencelock.protected (
-    target regclass PRIMARY KEY, -- a dump has the name, so this survives a restore
+    target oid NOT NULL,         -- as a regclass, it would break the restore of a dump that lacks the table
     schema_name name NOT NULL,
     table_name name NOT NULL,
     prefix text COLLATE "C" NOT NULL,
     lock_column name NOT NULL,   -- '' if the prefix is the whole name of the lock
     free_inserts boolean NOT NULL,
-    replaced oid                 -- the table that had this name before, in which a holder may have found its row missing
+    replaced boolean NOT NULL,   -- a holder may have read another table in this one's place
+    PRIMARY KEY (schema_name, table_name)
+);
+
+-- The last TRUNCATE of each protected table or partition.
+CREATE TABLE IF NOT EXISTS fencelock.truncated (
+    target oid,
+    xact xid8,
+    PRIMARY KEY (target, xact)
 );
 
 -- A lock that has no row refuses tokens below the floor of any prefix of its name.
@@ -91,6 +107,31 @@ CREATE TABLE IF NOT EXISTS fencelock.holder (
     role_name name PRIMARY KEY,
     may_bypass boolean NOT NULL DEFAULT false
 );
+
+-- This upgrades the tables of version 1, whose first form lacked fence.missing and the table "protected". It waits for every open
+-- transaction at the fence. New holders queue behind it, as they do behind a bypass.
+DO $$
+DECLARE
+    own_timeout CONSTANT text := current_setting('lock_timeout');
+    primary_key name;
+BEGIN
+    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'fencelock.fence'::regclass AND attname = 'reloads') THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
+    ALTER TABLE fencelock.fence ADD IF NOT EXISTS missing oid[] DEFAULT '{}', ADD reloads bigint[] NOT NULL DEFAULT '{}';
+
+    IF (SELECT atttypid FROM pg_attribute WHERE attrelid = 'fencelock.protected'::regclass AND attname = 'replaced') = 'oid'::regtype THEN
+        -- A former table matters only if a holder has found its row missing there.
+        UPDATE fencelock.protected SET replaced = NULL WHERE replaced NOT IN (SELECT unnest(missing) FROM fencelock.fence);
+        DELETE FROM fencelock.protected AS a USING fencelock.protected AS b
+        WHERE (a.schema_name, a.table_name) = (b.schema_name, b.table_name) AND a.target < b.target;
+        SELECT conname INTO primary_key FROM pg_constraint WHERE conrelid = 'fencelock.protected'::regclass AND contype = 'p';
+        EXECUTE format('ALTER TABLE fencelock.protected DROP CONSTRAINT %I, ADD PRIMARY KEY (schema_name, table_name), '
+            'ALTER target TYPE oid, ALTER replaced TYPE boolean USING replaced IS NOT NULL, ALTER replaced SET NOT NULL', primary_key);
+    END IF;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+END $$;
 
 -- is_holder reports whether an installation has named the current role, or one whose rights it inherits.
 CREATE OR REPLACE FUNCTION fencelock.is_holder() RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -118,10 +159,50 @@ BEGIN
     RAISE insufficient_privilege USING MESSAGE = concat('fencelock: only the owner may ', TG_OP, ' ', TG_RELID::regclass);
 END $$;
 
+-- keep_installed lets a dump of the data be loaded where the fence has been installed. It skips the rows that are there already.
+CREATE OR REPLACE FUNCTION fencelock.keep_installed() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    is_present boolean;
+BEGIN
+    IF TG_RELID = 'fencelock.installation'::regclass THEN -- the row of version 0 is from advance, which needs its conflict
+        is_present := NEW.version > 0 AND EXISTS (SELECT FROM fencelock.installation);
+    ELSIF TG_RELID = 'fencelock.holder'::regclass THEN
+        is_present := EXISTS (SELECT FROM fencelock.holder WHERE role_name = NEW.role_name);
+    ELSE
+        is_present := EXISTS (SELECT FROM fencelock.protected WHERE (schema_name, table_name) = (NEW.schema_name, NEW.table_name));
+    END IF;
+    RETURN CASE WHEN NOT is_present THEN NEW END;
+END $$;
+
 -- digest returns 64 bits, as hex digits, that depend on a text and cannot be computed without the secret.
 -- A copy of the database has the same secret, but another name.
 CREATE OR REPLACE FUNCTION fencelock.digest(secret uuid, input text) RETURNS text LANGUAGE sql STABLE
 RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), input), 'UTF8')), 'hex'), 16);
+
+-- protections returns the tables that each entry stands for: the one with its name, and the one with its OID. Both are only hints,
+-- because a restore changes OIDs and may bring back other triggers. A table is protected if its triggers agree with the entry.
+-- The function has no SET clause, so that it is inlined.
+CREATE OR REPLACE FUNCTION fencelock.protections()
+RETURNS TABLE (entry fencelock.protected, target regclass, is_protected boolean, is_tracked boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT p, candidate,
+        EXISTS (SELECT FROM pg_trigger WHERE tgrelid = candidate AND tgname = 'fencelock_update'
+            AND position(convert_to(p.prefix, getdatabaseencoding()) || decode('00', 'hex')
+                || convert_to(p.lock_column, getdatabaseencoding()) || decode('00', 'hex') IN tgargs) = 1),
+        EXISTS (SELECT FROM pg_trigger WHERE tgrelid = candidate AND tgname = 'fencelock_row_created')
+    FROM fencelock.protected AS p
+        LEFT JOIN LATERAL (SELECT oid FROM pg_class WHERE relname = table_name AND relkind IN ('r', 'p', 'f')
+            AND relnamespace = to_regnamespace(quote_ident(schema_name)) LIMIT 1) AS by_name (named) ON true,
+        LATERAL (SELECT p.target UNION ALL SELECT named WHERE named <> p.target) AS candidates (candidate)
+$$;
+
+-- protected_root returns the table whose protection covers a table or a partition, or NULL.
+CREATE OR REPLACE FUNCTION fencelock.protected_root(target regclass) RETURNS oid
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT tgrelid FROM pg_trigger WHERE tgrelid = ANY (target::oid || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(target)))
+        AND tgname = 'fencelock_update' AND tgparentid = 0);
+END $$;
 
 -- A row whose key names its lock can be inserted without that lock. The holder may have seen that the row is missing, and must not
 -- overwrite it then. An inserter cannot warn the holder cheaply or reliably, because it sees no pass that is uncommitted, rolled back
@@ -131,8 +212,6 @@ RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), 
 --  2. The holder's own inserts and deletes keep that list current (track_row).
 --  3. A row that appears in a listed table is therefore somebody else's. Both the next pass and a write to that row fail with FL006.
 --  4. A token's first list is part of its receipts, so it outlasts a rollback.
---
--- All this is done in triggers of its own, which keep working if a program of an earlier release installs its functions again.
 --
 -- is_missing reports whether a table has no row with this key. It returns NULL if the column is not the whole primary key, or if the
 -- current role cannot see all rows. A text that is no value of the key's type counts as not missing, because no such row can appear.
@@ -168,9 +247,9 @@ END $$;
 CREATE OR REPLACE FUNCTION fencelock.is_missing_for_owner(secret uuid, target regclass, key text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN (SELECT fencelock.is_missing(p.target, p.lock_column, key)
-        FROM fencelock.protected AS p JOIN pg_class ON oid = p.target, fencelock.installation AS i
-        WHERE p.target = $2 AND i.secret = $1 AND pg_get_userbyid(relowner) = current_user);
+    RETURN (SELECT fencelock.is_missing(p.target, (p.entry).lock_column, key)
+        FROM fencelock.protections() AS p JOIN pg_class ON oid = p.target, fencelock.installation AS i
+        WHERE p.target = $2 AND p.is_protected AND i.secret = $1 AND pg_get_userbyid(relowner) = current_user LIMIT 1);
 END $$;
 
 -- is_hidden reports whether row-level security may hide a table's rows from both of those functions. It is IMMUTABLE as is_key is.
@@ -181,45 +260,84 @@ BEGIN
         WHERE oid = target AND relrowsecurity AND (pg_get_userbyid(relowner) <> current_user OR row_security_active(target)));
 END $$;
 
--- inspect_tables runs in each pass, once the fence's row is locked. For each table that the lock guards, it checks that
--- no unprotected copy has replaced the table, and looks for the lock's row.
+-- A reload replaces a table's rows without running its row triggers: TRUNCATE, or a restore or a copy that takes the table's place.
+-- A holder that has read the former rows must not write. Marking its fence would deadlock with a pass, which locks the fence before
+-- the table. So again the holder does the work: each reload has a number, and a pass fails if it finds one that is new to its token.
+--
+-- truncations returns the numbers for TRUNCATE, which are the IDs of its transactions. A partition that is newer than the protection
+-- has no trigger to record that. There, the number is that of its new file, negated, so VACUUM FULL counts too.
+CREATE OR REPLACE FUNCTION fencelock.truncations(root regclass) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF pg_relation_filenode(root) IS NOT NULL THEN -- it is not partitioned
+        RETURN ARRAY(SELECT xact::text::bigint FROM fencelock.truncated WHERE target = root ORDER BY 1);
+    END IF;
+    RETURN ARRAY(
+        WITH RECURSIVE tree (part, file) AS ( -- pg_partition_tree would lock every partition
+            SELECT root::oid, NULL::oid
+            UNION ALL
+            SELECT inhrelid, pg_relation_filenode(inhrelid) FROM tree JOIN pg_inherits ON inhparent = part WHERE file IS NULL
+        )
+        SELECT xact::text::bigint FROM tree JOIN fencelock.truncated ON target = part
+        UNION
+        SELECT -file::bigint FROM tree
+        WHERE file <> part AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_truncate')
+        ORDER BY 1);
+END $$;
+
+-- inspect_tables completes the fence's row in each pass, once that row is locked. For each table that the lock guards, it checks that
+-- no unprotected copy has replaced the table, looks for the lock's row, and lists the reloads.
 CREATE OR REPLACE FUNCTION fencelock.inspect_tables() RETURNS trigger
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE
-    is_first CONSTANT boolean := NEW.token > OLD.token OR NEW.missing IS NULL; -- the first pass of this token
+    is_first CONSTANT boolean := NEW.token > OLD.token OR NEW.missing IS NULL; -- no pass of this token has looked yet
     guarded record;
     is_missing boolean;
     setting text;
+    reloads bigint[];
 BEGIN
     NEW.missing := '{}';
-    IF NEW.token = 999999999999999 THEN -- next_token, after which the holder has yet to read anything
+    NEW.reloads := '{}';
+    IF is_first AND current_setting('fencelock_call.announce', true) = 'on' THEN
         NEW.missing := NULL;
         RETURN NEW;
     END IF;
-    PERFORM set_config('fencelock_call.inspected', 'on', true); -- shows guard_row that nobody has reset the settings below
 
     FOR guarded IN
-        SELECT p.*, substr(NEW.guard, length(prefix) + 1) AS key,
-            (SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = target AND tgname IN ('fencelock_update', 'fencelock_row_created'))
-                AS is_tracked,
-            (SELECT oid FROM pg_class WHERE relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
-                AND relkind IN ('r', 'p')) AS named
-        FROM fencelock.protected AS p
-        WHERE starts_with(NEW.guard, prefix) AND (lock_column <> '' OR prefix = NEW.guard) ORDER BY target
+        SELECT target, is_protected, is_tracked, (entry).lock_column, (entry).schema_name, (entry).table_name,
+            substr(NEW.guard, length((entry).prefix) + 1) AS key,
+            target <> (entry).target AS is_unrecorded, target <> (entry).target OR (entry).replaced AS is_replacement
+        FROM fencelock.protections()
+        WHERE starts_with(NEW.guard, (entry).prefix) AND ((entry).lock_column <> '' OR (entry).prefix = NEW.guard) ORDER BY target
     LOOP
-        IF guarded.named <> guarded.target THEN
-            IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = guarded.named AND tgname = 'fencelock_update') THEN
-                RAISE SQLSTATE 'FL007' USING MESSAGE = format('fencelock FL007: the protected table %1$s has been replaced by one '
-                    'without its triggers. Run "fencelock sql postgresql --protect %1$s" again, with the flags that it had, or '
-                    '"fencelock sql postgresql --unprotect %1$s".', guarded.schema_name || '.' || guarded.table_name);
+        IF guarded.is_unrecorded AND NOT guarded.is_protected THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = format('fencelock FL007: the protected table %1$s has been replaced by one '
+                'without its triggers. Run "fencelock sql postgresql --protect %1$s" again, with the flags that it had, or '
+                '"fencelock sql postgresql --unprotect %1$s".', guarded.schema_name || '.' || guarded.table_name);
+        END IF;
+        CONTINUE WHEN NOT guarded.is_protected;
+        PERFORM set_config('fencelock_call.inspected_' || guarded.target::oid, 'on', true); -- see require_inspection
+
+        is_missing := NULL;
+        IF guarded.is_tracked THEN
+            is_missing := fencelock.is_missing(guarded.target, guarded.lock_column, guarded.key);
+            IF is_missing IS NULL THEN
+                is_missing := fencelock.is_missing_for_owner((SELECT secret FROM fencelock.installation), guarded.target, guarded.key);
             END IF;
+        END IF;
+
+        -- This comes after the lookup, which has waited for a TRUNCATE, and keeps the next one out.
+        reloads := fencelock.truncations(guarded.target);
+        IF guarded.is_replacement THEN
+            reloads := reloads || -guarded.target::oid::bigint;
+        END IF;
+        NEW.reloads := NEW.reloads || reloads;
+        IF NOT is_first AND NOT reloads <@ (OLD.reloads || ARRAY[OLD.xact, NEW.xact]::text[]::bigint[]) THEN -- its own do not count
+            RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: TRUNCATE, a restore or a copy has replaced the rows of ',
+                guarded.target, ' since an earlier transaction of this holder of lock ', quote_literal(NEW.guard), '. ',
+                'Take the lock again, and read afresh.');
         END IF;
         CONTINUE WHEN NOT guarded.is_tracked;
 
-        is_missing := fencelock.is_missing(guarded.target, guarded.lock_column, guarded.key);
-        IF is_missing IS NULL THEN
-            is_missing := fencelock.is_missing_for_owner((SELECT secret FROM fencelock.installation), guarded.target, guarded.key);
-        END IF;
         setting := 'fencelock_call.row_' || guarded.target::oid; -- decides whether track_row runs; see track
         IF is_missing THEN
             NEW.missing := NEW.missing || guarded.target::oid;
@@ -227,7 +345,7 @@ BEGIN
         ELSIF is_missing IS NULL AND fencelock.is_key(guarded.target, guarded.lock_column) AND NOT fencelock.is_hidden(guarded.target) THEN
             -- The holder lacks the right to look. It may never use this table, so only its writes are refused, by track_row.
             PERFORM set_config(setting, 'missing', true), set_config(setting || '_unread', 'on', true);
-        ELSIF NOT is_missing AND NOT is_first AND OLD.missing && ARRAY[guarded.target::oid, guarded.replaced] THEN
+        ELSIF NOT is_missing AND NOT is_first AND guarded.target = ANY (OLD.missing) THEN
             RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: the row of lock ', quote_literal(NEW.guard),
                 ' has been inserted into ', guarded.target, ' since an earlier transaction of this holder. ',
                 'Take the lock again, and read afresh.');
@@ -236,27 +354,11 @@ BEGIN
         END IF;
     END LOOP;
 
-    IF is_first AND NEW.missing <> '{}' THEN
-        NEW.predecessor := concat_ws('.', NEW.predecessor, 'missing', array_to_string(NEW.missing, '.'));
+    IF is_first AND (NEW.missing <> '{}' OR NEW.reloads <> '{}') THEN
+        NEW.predecessor := concat_ws('.', NEW.predecessor, 'missing', nullif(array_to_string(NEW.missing, '.'), ''),
+            CASE WHEN NEW.reloads <> '{}' THEN 'reloads.' || fencelock.digest(NULL, NEW.reloads::text) END);
     END IF;
     RETURN NEW;
-END $$;
-
--- This waits for every open transaction at the fence, so it is done only once. New holders queue behind it, as they do behind a bypass.
-DO $$
-DECLARE
-    own_timeout CONSTANT text := current_setting('lock_timeout');
-BEGIN
-    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'inspect_tables') THEN
-        PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
-        -- The tables in which the holder of the token knows of no row for this lock. It is NULL until a pass has looked.
-        ALTER TABLE fencelock.fence ADD IF NOT EXISTS missing oid[] DEFAULT '{}';
-        PERFORM set_config('lock_timeout', own_timeout, true);
-        GRANT SELECT ON fencelock.protected TO PUBLIC; -- the last step would be too late, if each statement commits
-        CREATE TRIGGER inspect_tables BEFORE UPDATE ON fencelock.fence FOR EACH ROW
-        WHEN ((NEW.passes > OLD.passes OR OLD.predecessor = '') AND NEW.predecessor <> 'bypass')
-        EXECUTE FUNCTION fencelock.inspect_tables();
-    END IF;
 END $$;
 
 -- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
@@ -275,14 +377,16 @@ DECLARE
     evicted boolean;
     remaining interval;
     wait interval := least(evict_after, lock_limit, statement_limit / 4);
-    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1 AND version = 1);
+    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1 AND version <= 2);
     tag bigint;
     earlier text;
     lowest bigint;
     passes bigint;
     issuer text;
     stem text;
-    committed bigint;
+    has_looked boolean;
+    announced text;
+    receipt text;
     query text;
 BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
@@ -311,7 +415,7 @@ BEGIN
             ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact, passes = fence.passes + 1,
                 predecessor = CASE WHEN fence.token < excluded.token THEN fence.token || '.' || fence.xact ELSE fence.predecessor END
             WHERE fence.token <= excluded.token
-            RETURNING fence.predecessor, fence.passes INTO earlier, passes;
+            RETURNING fence.predecessor, fence.passes, fence.missing IS NOT NULL INTO earlier, passes, has_looked;
             EXIT;
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
             evicted := fencelock.evict(secret, lock_name, lock_token);
@@ -338,7 +442,7 @@ BEGIN
         -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
         IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
             -- This locks nothing, and fails with 40001 if there has been a prune or a bypass since the snapshot.
-            INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
+            INSERT INTO fencelock.installation VALUES (1, 0) ON CONFLICT DO NOTHING;
         END IF;
         SELECT coalesce(max(token), 0) INTO lowest FROM fencelock.floor WHERE starts_with(lock_name, prefix);
         IF lock_token < lowest THEN
@@ -349,22 +453,29 @@ BEGIN
         earlier := concat_ws('.', 'floor', lowest, (SELECT bypass FROM fencelock.installation));
         -- Under SERIALIZABLE, an UPDATE would also read. The trigger inspect_tables completes the row.
         INSERT INTO fencelock.fence VALUES (lock_name, lock_token, pg_current_xact_id(), earlier)
-        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor, missing = NULL RETURNING predecessor INTO earlier;
+        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor, missing = NULL
+        RETURNING predecessor, missing IS NOT NULL INTO earlier, has_looked;
     END IF;
 
-    -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+    -- The receipt of announce says nothing about the tables, so it agrees with whatever inspect_tables has appended since.
     issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
-    stem := issuer || earlier || ':';
-    committed := nullif(split_part(split_part(receipts, 'committed-' || stem, 2), ' ', 1), '');
-    IF strpos(receipts, 'committed-' || issuer) > 0 AND (passes > committed) IS NOT TRUE THEN
-        RAISE SQLSTATE 'FL008' USING MESSAGE = concat('fencelock FL008: a committed transaction of this holder of lock ',
-            quote_literal(lock_name), ' is gone, as after a failover or a restore. Take the lock again, and check the data.');
-    END IF;
+    announced := issuer || split_part(earlier, '.missing', 1) || '.announced:';
+    stem := CASE WHEN has_looked THEN issuer || earlier || ':' ELSE announced END;
+    receipts := replace(receipts, announced, stem);
+
+    -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+    FOREACH receipt IN ARRAY string_to_array(receipts, ' ') LOOP
+        IF starts_with(receipt, 'committed-' || issuer)
+            AND (passes > nullif(split_part(receipt, 'committed-' || stem, 2), '')::bigint) IS NOT TRUE THEN
+            RAISE SQLSTATE 'FL008' USING MESSAGE = concat('fencelock FL008: a committed transaction of this holder of lock ',
+                quote_literal(lock_name), ' is gone, as after a failover or a restore. Take the lock again, and check the data.');
+        END IF;
+    END LOOP;
 
     -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
     IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
-            ', a bypass or an insert may have written since an earlier transaction of this one was rolled back. ',
+            ', a bypass, an insert or TRUNCATE may have written since an earlier transaction of this one was rolled back. ',
             'Take the lock again, and read afresh.');
     END IF;
 
@@ -394,6 +505,19 @@ BEGIN
     RETURN receipt;
 END $$;
 
+-- announce is advance_bounded for a holder's first pass, if that reads nothing and is committed at once. It shuts out older holders,
+-- but leaves the tables to the next pass. Until then, the holder may insert its own row without the lock.
+CREATE OR REPLACE FUNCTION fencelock.announce(lock_name text, lock_token bigint) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    receipt text;
+BEGIN
+    PERFORM set_config('fencelock_call.announce', 'on', true);
+    receipt := fencelock.advance_bounded(lock_name, lock_token, '');
+    PERFORM set_config('fencelock_call.announce', '', true);
+    RETURN receipt;
+END $$;
+
 -- refuse_autocommit runs during the commit. It fails if the statement that commits is also one that did nothing but
 -- call advance. A function that passes the fence and then writes is one transaction, and is not refused.
 CREATE OR REPLACE FUNCTION fencelock.refuse_autocommit() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -410,13 +534,25 @@ DECLARE
     own regclass;
 BEGIN
     FOREACH own IN ARRAY
-        ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder', 'fencelock.protected']
+        ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder', 'fencelock.protected',
+            'fencelock.truncated']
     LOOP
         IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = own AND tgname = 'refuse_strangers') THEN
             EXECUTE format('CREATE TRIGGER refuse_strangers BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
                 'EXECUTE FUNCTION fencelock.refuse_strangers()', own);
         END IF;
     END LOOP;
+    FOREACH own IN ARRAY ARRAY['fencelock.installation', 'fencelock.holder', 'fencelock.protected'] LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = own AND tgname = 'keep_installed') THEN
+            EXECUTE format('CREATE TRIGGER keep_installed BEFORE INSERT ON %s FOR EACH ROW EXECUTE FUNCTION fencelock.keep_installed()',
+                own);
+        END IF;
+    END LOOP;
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'inspect_tables') THEN
+        CREATE TRIGGER inspect_tables BEFORE UPDATE ON fencelock.fence FOR EACH ROW
+        WHEN ((NEW.passes > OLD.passes OR OLD.predecessor = '') AND NEW.predecessor <> 'bypass')
+        EXECUTE FUNCTION fencelock.inspect_tables();
+    END IF;
     IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'refuse_autocommit') THEN
         CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT OR UPDATE ON fencelock.fence
         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fencelock.refuse_autocommit();
@@ -482,6 +618,7 @@ BEGIN
     IF current_setting('lock_timeout') = '0' THEN
         SET LOCAL lock_timeout = '1min';
     END IF;
+    SET LOCAL fencelock_call.announce = on; -- the holder has yet to read anything
     BEGIN
         -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
         PERFORM fencelock.advance(lock_name, 999999999999999);
@@ -561,6 +698,35 @@ BEGIN
         WHERE conrelid = coalesce(pg_partition_root(target), target) AND contype = 'p' AND attname = lock_column);
 END $$;
 
+-- free_columns returns a JSON object with a null for each column that is not protected, or NULL if a protected one is gone.
+-- With it, a trigger's condition can blank those columns in both rows, and compare the rest as stored, without naming any column.
+-- A domain might refuse the null, so its columns are left to guard_row. It is IMMUTABLE as is_key is.
+CREATE OR REPLACE FUNCTION fencelock.free_columns(target regclass, columns name[]) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN (SELECT jsonb_object_agg(attname, NULL::text)
+            FILTER (WHERE attname <> ALL (columns) AND (SELECT typtype <> 'd' FROM pg_type WHERE oid = atttypid))
+        FROM pg_attribute WHERE attrelid = target AND attnum > 0 AND NOT attisdropped
+        HAVING array_agg(attname) FILTER (WHERE attgenerated <> 'v') @> columns);
+END $$;
+
+-- require_inspection runs before a holder changes a row of a table for which inspect_tables has left no setting. It fails if the holder
+-- could overwrite an insert: because no pass finds the table, or because track_row has lost the setting that makes it run.
+CREATE OR REPLACE FUNCTION fencelock.require_inspection(root regclass, lock_name text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('fencelock_call.inspected_' || root::oid, true) = 'on' THEN
+        RETURN;
+    ELSIF NOT EXISTS (SELECT FROM fencelock.protections() WHERE target = root AND is_protected)
+        AND (SELECT relpersistence <> 't' FROM pg_class WHERE oid = root) THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = format('fencelock FL007: the fence has no record of the protected table %1$s, as after '
+            'a restore. Run "fencelock sql postgresql --protect %1$s" again, with the flags that it had.', root);
+    ELSIF EXISTS (SELECT FROM fencelock.fence WHERE guard = lock_name AND missing IS DISTINCT FROM '{}' AND predecessor <> 'bypass') THEN
+        RAISE SQLSTATE 'FL003' USING MESSAGE = concat('fencelock FL003: the pass of lock ', quote_literal(lock_name),
+            ' is incomplete. Call fencelock.advance after any RESET ALL or fencelock.announce.');
+    END IF;
+END $$;
+
 -- guard_row is the trigger of a protected table. It runs after each row, when no other trigger can change that any more.
 -- Its arguments are the prefix of the lock's name, the column that has the rest or '', and the protected columns, if not all are.
 -- They are names, because a trigger that refers to a column forbids changing its type, and is dropped with it.
@@ -601,14 +767,14 @@ BEGIN
         INTO old_lock, new_lock USING OLD, NEW, prefix;
     END IF;
     FOREACH lock_name IN ARRAY
-        CASE TG_OP WHEN 'INSERT' THEN ARRAY[new_lock] WHEN 'DELETE' THEN ARRAY[old_lock] ELSE ARRAY[old_lock, new_lock] END
+        CASE WHEN TG_OP = 'INSERT' THEN ARRAY[new_lock] WHEN TG_OP = 'DELETE' OR old_lock = new_lock THEN ARRAY[old_lock]
+            ELSE ARRAY[old_lock, new_lock] END
     LOOP
         IF fencelock.passed(lock_name) IS NOT NULL THEN
-            CONTINUE WHEN TG_OP = 'INSERT' OR current_setting('fencelock_call.inspected', true) = 'on';
-            CONTINUE WHEN NOT EXISTS (
-                SELECT FROM fencelock.fence AS f WHERE guard = lock_name AND f.missing <> '{}' AND predecessor <> 'bypass');
-            RAISE SQLSTATE 'FL003' USING MESSAGE = concat('fencelock FL003: RESET ALL has undone a part of the pass of lock ',
-                quote_literal(lock_name), '. Run it before the fence is passed.');
+            IF TG_OP <> 'INSERT' AND current_setting('fencelock_call.inspected_' || TG_RELID, true) IS DISTINCT FROM 'on' THEN
+                PERFORM fencelock.require_inspection(fencelock.protected_root(TG_RELID), lock_name);
+            END IF;
+            CONTINUE;
         END IF;
         -- As in passed, the row's age tells this transaction from one with the same ID in a restored dump.
         IF NOT EXISTS (SELECT FROM fencelock.installation WHERE bypass = pg_current_xact_id() AND age(xmin) <= 0) THEN
@@ -624,8 +790,30 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- protect gives a table three triggers that run guard_row, in place of those that it had. Inserts and deletes that need no lock
--- skip that function, except in a bypass, which has to mark their fences.
+-- record_truncation runs after TRUNCATE of a protected table or partition; see truncations. It waits for nobody.
+CREATE OR REPLACE FUNCTION fencelock.record_truncation() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    root CONSTANT oid := fencelock.protected_root(TG_RELID);
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN -- an older snapshot could fail on a row that is gone
+        DELETE FROM fencelock.truncated WHERE target = TG_RELID;
+    END IF;
+    INSERT INTO fencelock.truncated VALUES (TG_RELID, pg_current_xact_id()) ON CONFLICT DO NOTHING;
+
+    -- If this transaction has passed fences, its rows are now missing, as if it had deleted them.
+    IF current_setting('fencelock_call.row_' || root, true) <> '' THEN
+        PERFORM set_config('fencelock_call.row_' || root, 'missing', true);
+        UPDATE fencelock.fence AS fence SET missing = missing || root FROM fencelock.protections() AS p, fencelock.installation
+        WHERE p.target = root AND p.is_protected AND starts_with(guard, (p.entry).prefix)
+            AND CASE WHEN xact = pg_current_xact_id() AND age(fence.xmin) <= 0
+                THEN fencelock.is_missing_for_owner(secret, root, substr(guard, length((p.entry).prefix) + 1)) IS NOT FALSE END;
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- protect gives a table three triggers that run guard_row, in place of those that it had, and one for TRUNCATE. Writes that need no
+-- lock skip guard_row, except for inserts and deletes in a bypass, which has to mark their fences.
 CREATE OR REPLACE FUNCTION fencelock.protect(target regclass, prefix text, lock_column text, only_columns text[],
     free_deletes boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -635,8 +823,11 @@ DECLARE
     stored_arguments CONSTANT bytea := (
         SELECT string_agg(convert_to(argument, getdatabaseencoding()) || decode('00', 'hex'), '') FROM unnest(arguments) AS argument);
     in_bypass CONSTANT text := 'current_setting(''fencelock_call.bypass'', true) = ''on''';
+    changes_protected CONSTANT text := format('record_image_ne(jsonb_populate_record(OLD, %1$s), jsonb_populate_record(NEW, %1$s))',
+        format('fencelock.free_columns(%L, %L)', target, array_remove(arguments[2:], '')));
     event text;
     condition text;
+    part regclass;
 BEGIN
     IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attname = missing AND attgenerated = 'v') THEN
         RAISE feature_not_supported USING MESSAGE = format('fencelock: triggers cannot see the virtual column %s of %s. '
@@ -651,7 +842,7 @@ BEGIN
 
     FOR event, condition IN VALUES
         ('insert', format('NOT fencelock.is_key(%L, %L) OR %s', target, lock_column, in_bypass)), -- a new key overwrites nothing
-        ('update', NULL),
+        ('update', CASE WHEN only_columns <> '{}' THEN changes_protected END),
         ('delete', CASE WHEN free_deletes THEN in_bypass END)
     LOOP
         -- Creating a trigger waits for every open transaction that has written to the table, so it is done only for a change.
@@ -660,6 +851,15 @@ BEGIN
         EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION fencelock.guard_row(%s)',
             'fencelock_' || event, event, target, 'WHEN (' || condition || ')',
             (SELECT string_agg(quote_literal(argument), ', ') FROM unnest(arguments) AS argument));
+    END LOOP;
+
+    FOR part IN -- partitions inherit only row triggers
+        SELECT oid FROM pg_class WHERE oid = ANY (target::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(target))) AND relkind <> 'f'
+            AND NOT EXISTS (
+                SELECT FROM pg_trigger WHERE tgrelid = pg_class.oid AND tgname = 'fencelock_truncate' AND tgenabled IN ('O', 'A'))
+    LOOP
+        EXECUTE format('CREATE OR REPLACE TRIGGER fencelock_truncate AFTER TRUNCATE ON %s EXECUTE FUNCTION fencelock.record_truncation()',
+            part);
     END LOOP;
     PERFORM fencelock.track(target, NULL);
 END $$;
@@ -670,14 +870,11 @@ CREATE OR REPLACE FUNCTION fencelock.track_row() RETURNS trigger LANGUAGE plpgsq
 SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO' SET TimeZone = 'UTC' SET enable_seqscan = off AS $$
 DECLARE
     own_xact CONSTANT bigint := pg_current_xact_id()::text;
-    tracked oid;
+    tracked CONSTANT oid := fencelock.protected_root(TG_RELID);
     old_lock text;
     new_lock text;
 BEGIN
-    SELECT tgrelid INTO tracked FROM pg_trigger
-    WHERE tgrelid = ANY (TG_RELID || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(TG_RELID)))
-        AND tgname = 'fencelock_update' AND tgparentid = 0;
-    IF NOT FOUND OR NOT fencelock.is_key(TG_RELID, TG_ARGV[1]) THEN
+    IF tracked IS NULL OR NOT fencelock.is_key(TG_RELID, TG_ARGV[1]) THEN
         RETURN NULL;
     END IF;
     EXECUTE format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
@@ -710,57 +907,64 @@ BEGIN
     ELSIF TG_OP = 'INSERT' AND fencelock.is_hidden(tracked) THEN
         -- No pass can look into this table. So the insert waits for the holder's transaction, and retires its token.
         -- A lock that had no row at the fence gets none, but its first pass waits for this transaction.
-        INSERT INTO fencelock.fence VALUES (new_lock, 1, '0', 'bypass', 0)
-        ON CONFLICT (guard) DO UPDATE SET predecessor = 'bypass', xact = '0';
+        -- A token that has only been announced stays valid, and loses just the receipts of passes that were rolled back.
+        INSERT INTO fencelock.fence AS fence VALUES (new_lock, 1, '0', 'bypass', 0)
+        ON CONFLICT (guard) DO UPDATE SET xact = '0', predecessor = CASE WHEN fence.missing IS NULL AND fence.predecessor <> 'bypass'
+            THEN fence.predecessor || '.missing.' || own_xact ELSE 'bypass' END;
         DELETE FROM fencelock.fence WHERE guard = new_lock AND passes = 0;
     END IF;
     RETURN NULL;
 END $$;
 
 -- record_protection makes the list of protected tables agree with the triggers of one table, and returns that table's entry.
--- With NULL, it does so for all. It forgets a table that has been dropped or unprotected, and follows one that has been renamed.
+-- With NULL, it does so for all, and forgets those that have been dropped or unprotected.
 CREATE OR REPLACE FUNCTION fencelock.record_protection(changed regclass, inserts_are_free boolean DEFAULT NULL)
 RETURNS fencelock.protected LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    former CONSTANT oid := (SELECT max(target::oid) FROM fencelock.protected JOIN pg_class ON oid = changed
-        WHERE target <> changed AND relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name)));
-    candidate regclass;
+    earlier fencelock.protected;
     entry fencelock.protected;
-    result fencelock.protected;
 BEGIN
-    -- An entry stays as it is while another table has its name, unless that is the one that has changed.
-    FOR candidate IN
-        SELECT target FROM fencelock.protected
-        WHERE (changed IS NULL OR table_name = (SELECT relname FROM pg_class WHERE oid = changed)) AND NOT EXISTS (
-            SELECT FROM pg_class WHERE relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
-                AND relkind IN ('r', 'p') AND oid <> target AND oid IS DISTINCT FROM changed)
-        UNION SELECT changed
-    LOOP
-        SELECT tgrelid, nspname, relname, convert_from(decode(arguments[1], 'hex'), getdatabaseencoding()),
-            convert_from(decode(arguments[2], 'hex'), getdatabaseencoding()),
-            coalesce(CASE candidate WHEN changed THEN inserts_are_free END,
-                (SELECT free_inserts FROM fencelock.protected WHERE target = candidate), false),
-            coalesce(CASE candidate WHEN changed THEN former END, (SELECT replaced FROM fencelock.protected WHERE target = candidate))
-        INTO entry
-        FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace,
-            regexp_match(encode(tgargs, 'hex'), '^((?:(?!00)..)*)00((?:(?!00)..)*)00') AS arguments -- each ends with a zero byte
-        WHERE tgrelid = candidate AND tgname = 'fencelock_update' AND relpersistence <> 't';
-        IF NOT FOUND THEN
-            DELETE FROM fencelock.protected WHERE target = candidate;
-        ELSIF NOT EXISTS (SELECT FROM fencelock.protected AS p WHERE target = candidate AND p = entry) THEN
-            INSERT INTO fencelock.protected VALUES (entry.*) ON CONFLICT (target) DO UPDATE
-            SET schema_name = entry.schema_name, table_name = entry.table_name,
-                prefix = entry.prefix, lock_column = entry.lock_column, free_inserts = entry.free_inserts, replaced = entry.replaced;
-        END IF;
-        IF candidate = changed THEN
-            result := entry;
-        END IF;
-    END LOOP;
-    RETURN result;
+    IF changed IS NULL THEN
+        PERFORM fencelock.record_protection(tgrelid) FROM pg_trigger
+        WHERE tgfoid = 'fencelock.guard_row'::regproc AND tgname = 'fencelock_update' AND tgparentid = 0;
+        -- An entry stays while a copy without triggers has its name.
+        DELETE FROM fencelock.protected AS p
+        WHERE p NOT IN (SELECT q.entry FROM fencelock.protections() AS q WHERE q.is_protected OR q.target <> (q.entry).target);
+        DELETE FROM fencelock.truncated WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = target);
+        RETURN NULL;
+    END IF;
+
+    -- The table's entry is the one with its name. After a rename, it is one with its OID and a name that no table has.
+    SELECT p.* INTO earlier FROM fencelock.protected AS p
+        LEFT JOIN pg_class ON relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
+            AND relkind IN ('r', 'p', 'f')
+    WHERE (target = changed OR table_name = (SELECT relname FROM pg_class WHERE oid = changed)) AND coalesce(oid, target) = changed
+    ORDER BY oid NULLS LAST;
+
+    -- A table that has the triggers of track but no entry has come from a dump.
+    SELECT tgrelid, nspname, relname, convert_from(decode(arguments[1], 'hex'), getdatabaseencoding()),
+        convert_from(decode(arguments[2], 'hex'), getdatabaseencoding()),
+        coalesce(inserts_are_free, earlier.free_inserts AND NOT is_tracked, false),
+        coalesce(earlier.replaced OR earlier.target <> changed,
+            (SELECT bool_or(replaced) FROM fencelock.protected WHERE target = changed), is_tracked)
+    INTO entry
+    FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace,
+        regexp_match(encode(tgargs, 'hex'), '^((?:(?!00)..)*)00((?:(?!00)..)*)00') AS arguments, -- each ends with a zero byte
+        (SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = changed AND tgname = 'fencelock_row_created')) AS state (is_tracked)
+    WHERE tgrelid = changed AND tgname = 'fencelock_update' AND relpersistence <> 't';
+
+    IF entry IS DISTINCT FROM earlier THEN
+        DELETE FROM fencelock.protected WHERE (schema_name, table_name) = (earlier.schema_name, earlier.table_name);
+        INSERT INTO fencelock.protected SELECT entry.* WHERE entry.target IS NOT NULL ON CONFLICT DO NOTHING;
+    END IF;
+    IF earlier.target <> changed AND fencelock.protected_root(earlier.target) = earlier.target THEN -- it has been renamed to make room
+        PERFORM fencelock.record_protection(earlier.target);
+    END IF;
+    RETURN entry;
 END $$;
 
 -- track records a protected table, and gives it the two triggers that run track_row, unless its inserts are free. NULL leaves that
--- choice as it was. It is no argument of protect, because earlier releases cannot install beside a second function of that name.
+-- choice as it was.
 --
 -- The triggers are skipped unless the transaction has passed the fence of a row that this table lacks, or deletes a row after a pass.
 CREATE OR REPLACE FUNCTION fencelock.track(target regclass, free_inserts boolean) RETURNS void
@@ -820,23 +1024,24 @@ DECLARE
     named CONSTANT regrole[] := '{}';
     named_for_bypass CONSTANT regrole[] := '{}';
     tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder',
-        'fencelock.protected'];
+        'fencelock.protected', 'fencelock.truncated'];
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
         'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder', 'fencelock.next_token',
         'fencelock.advance_bounded', 'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column',
-        'fencelock.track', 'fencelock.track_row', 'fencelock.record_protection'];
-    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass',
-        'fencelock.refuse_autocommit', 'fencelock.refuse_strangers', 'fencelock.inspect_tables'];
-    for_all CONSTANT regproc[] := ARRAY['fencelock.is_key', 'fencelock.is_hidden',
-        'fencelock.is_missing', 'fencelock.is_missing_for_owner'];
+        'fencelock.track', 'fencelock.track_row', 'fencelock.record_protection', 'fencelock.announce', 'fencelock.protections',
+        'fencelock.is_missing', 'fencelock.is_missing_for_owner', 'fencelock.truncations', 'fencelock.record_truncation'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass', 'fencelock.refuse_autocommit',
+        'fencelock.refuse_strangers', 'fencelock.keep_installed', 'fencelock.inspect_tables', 'fencelock.require_inspection',
+        'fencelock.protected_root'];
+    for_all CONSTANT regproc[] := ARRAY['fencelock.is_key', 'fencelock.is_hidden', 'fencelock.free_columns'];
     fence_owner CONSTANT regrole := (SELECT relowner FROM pg_class WHERE oid = 'fencelock.fence'::regclass);
     added text;
     privilege record;
     holder regrole;
     bypasses boolean;
 BEGIN
-    INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
-    UPDATE fencelock.installation SET version = 1 WHERE version < 1;
+    INSERT INTO fencelock.installation VALUES (1, 2) ON CONFLICT DO NOTHING;
+    UPDATE fencelock.installation SET version = 2 WHERE version < 2;
 
     -- What an upgrade adds belongs to the fence's owner, even if an administrator has run it.
     FOR added IN
@@ -868,10 +1073,9 @@ BEGIN
             CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
     END LOOP;
 
-    -- A trigger's condition runs with the rights of the writer, who need not be a holder. And inspect_tables must also work for
-    -- a role that an earlier release has named. None of these tells a stranger more than the public catalog does.
+    -- A trigger's condition runs with the rights of the writer, who need not be a holder.
+    -- None of these functions tells a stranger more than the public catalog does.
     EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO PUBLIC', array_to_string(for_all, ', '));
-    GRANT SELECT ON fencelock.protected TO PUBLIC;
 
     FOR holder, bypasses IN SELECT quote_ident(role_name), may_bypass FROM fencelock.holder LOOP
         IF NOT has_schema_privilege(holder, schema_name, 'USAGE') THEN
@@ -879,7 +1083,7 @@ BEGIN
         END IF;
         EXECUTE format('GRANT SELECT, INSERT, UPDATE ON fencelock.fence TO %s', holder);
         EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
-        EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder TO %s', holder);
+        EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder, fencelock.protected, fencelock.truncated TO %s', holder);
         EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO %s', array_to_string(for_holders, ', '), holder);
         IF bypasses THEN
             EXECUTE format('GRANT UPDATE (bypass) ON fencelock.installation TO %s', holder);

@@ -1,4 +1,4 @@
--- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- The fence of fencelock, version 2. Running this again is safe, and upgrades an earlier version.
 -- This table has one row. Without it, the fence refuses everybody.
 CREATE TABLE IF NOT EXISTS fencelock_installation (
     id INTEGER PRIMARY KEY CHECK (id = 1),
@@ -7,7 +7,7 @@ CREATE TABLE IF NOT EXISTS fencelock_installation (
 );
 
 -- This violates a constraint if a newer version is installed.
-INSERT INTO fencelock_installation VALUES (1, 1, 'receipt:' || lower(hex(randomblob(8))) || ':')
+INSERT INTO fencelock_installation VALUES (1, 2, 'receipt:' || lower(hex(randomblob(8))) || ':')
 ON CONFLICT (id) DO UPDATE SET version = CASE WHEN version > excluded.version THEN 0 ELSE excluded.version END;
 
 -- One row for each lock.
@@ -87,7 +87,7 @@ BEGIN
         AND NEW.receipts IS NOT NULL AND NEW.entering IN (0, 1)) IS NOT TRUE;
 
     SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install its newest version.')
-    WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version = 1);
+    WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version <= 2);
 
     SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. If every holder is refused, see docs/guides/sql.md.')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);
