@@ -29,7 +29,7 @@ final class Transaction implements AutoCloseable {
         this.connection = connection;
         try {
             autoCommit = connection.getAutoCommit();
-            connection.setAutoCommit(false);
+            setAutoCommit(false);
             pass = Pass.open(connection, schema, holders, retry);
         } catch (Throwable e) {
             release();
@@ -118,11 +118,18 @@ final class Transaction implements AutoCloseable {
             if (!committed) {
                 connection.rollback(); // restoring autocommit would commit what is open
             }
-            connection.setAutoCommit(autoCommit);
+            setAutoCommit(autoCommit);
         } catch (Exception e) {
             broken = true;
         }
         quietly(connection::close);
+    }
+
+    /** MySQL's driver sends a statement even if the mode does not change. */
+    private void setAutoCommit(boolean on) throws SQLException {
+        if (connection.getAutoCommit() != on) {
+            connection.setAutoCommit(on);
+        }
     }
 
     /** Runs a step that cleans up. It fails only if the connection is broken, which must not hide the outcome. */

@@ -814,15 +814,46 @@ class SqlFenceTest {
         }
     }
 
+    /** Tests for both drivers of MariaDB and MySQL. */
+    abstract static class MySqlContract extends Contract {
+        MySqlContract(Driver driver) {
+            super(driver);
+        }
+
+        // Besides the pass, the update, the end of the block and COMMIT, two statements turn autocommit off and on.
+        // If it is off already, one checks that no transaction is open.
+        @ParameterizedTest
+        @CsvSource({"true, 6", "false, 5"})
+        void sendsFewStatements(boolean autoCommit, long want) throws Exception {
+            try (Connection connection = db.connect()) {
+                connection.setAutoCommit(autoCommit);
+                SqlFence unpooled = SqlFence.of(Database.sourceOf(connection, "close", () -> {}));
+
+                long before = statementsSent(connection);
+                unpooled.transaction(holder(1), this::deposit);
+                assertThat(statementsSent(connection) - before - 1).isEqualTo(want);
+            }
+        }
+
+        /** Returns the server's count of the client's statements, which includes this query. */
+        private static long statementsSent(Connection connection) throws SQLException {
+            try (Statement statement = connection.createStatement();
+                    ResultSet status = statement.executeQuery("SHOW SESSION STATUS LIKE 'Questions'")) {
+                status.next();
+                return status.getLong(2);
+            }
+        }
+    }
+
     @Nested
-    class MariaDb extends Contract {
+    class MariaDb extends MySqlContract {
         MariaDb() {
             super(Driver.MARIADB);
         }
     }
 
     @Nested
-    class MySql extends Contract {
+    class MySql extends MySqlContract {
         MySql() {
             super(Driver.MYSQL);
         }
