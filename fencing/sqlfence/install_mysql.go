@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -69,6 +70,7 @@ UNION ALL SELECT routine_comment FROM information_schema.routines WHERE routine_
 var (
 	createsProcedure = regexp.MustCompile(`CREATE OR REPLACE PROCEDURE (\w+)`)
 	createsTrigger   = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
+	dropsProcedure   = regexp.MustCompile(`DROP PROCEDURE IF EXISTS (\w+)`)
 )
 
 // A statement that waits to lock the whole fence table blocks all holders, which keeps them from
@@ -85,21 +87,53 @@ const createsMissingTrigger = `/*!80000 $0 */
     EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
 END IF */`
 
-// replacedProcedures lists procedures that were weaker in an earlier release with the same schema version, with the comments that
-// they had there. That release's Install would put them back at each start, unless it finds a procedure with such a comment.
-// So each comment is kept on an empty procedure.
-var replacedProcedures = []struct{ name, comment string }{
-	{"fencelock_admit", "fencelock 4beb0c058f84c282"},
-	{"fencelock_leave", "fencelock 549c45fcedaa1cb7"},
+// inOwnMode returns statements that run in an SQL mode of their own. Procedures and triggers keep the mode
+// in which they were created, and some modes change what their text means.
+func inOwnMode(statements []string) []string {
+	return slices.Concat(
+		[]string{"SET @fencelock_mode = @@sql_mode, sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'"},
+		statements,
+		[]string{"SET sql_mode = @fencelock_mode"})
 }
 
-// mysqlInstallation adapts the statements of the schema to both servers, and leaves out what is present.
+// withoutRole begins the message of needsOwnPrivileges.
+const withoutRole = "fencelock: triggers run without your role"
+
+// needsOwnPrivileges is a format string that takes the name of a table and procedure that do not exist. It fails if what the user
+// creates would lack privileges when it runs: it then has no roles in MariaDB, and only the default ones in MySQL.
+//
+// MariaDB checks a privilege before it looks for the object, so the statement can try each one without the role.
+// MySQL cannot signal an error outside a procedure, but it quotes a value that it refuses.
+const needsOwnPrivileges = `/*!80000 SET sql_mode = IF(@@activate_all_roles_on_login
+    OR NOT EXISTS (SELECT 1 FROM information_schema.enabled_roles WHERE is_default = 'NO'), @@sql_mode,
+    '` + withoutRole + `. Make it a default role or switch it off.') */
+/*M! IF CURRENT_ROLE() IS NOT NULL THEN BEGIN
+    DECLARE restore_role TEXT DEFAULT CONCAT('SET ROLE ` + "`', REPLACE(CURRENT_ROLE(), '`', '``'), '`" + `');
+    DECLARE CONTINUE HANDLER FOR 1146, 1305, 1419 BEGIN END;
+    DECLARE EXIT HANDLER FOR SQLEXCEPTION
+    BEGIN
+        EXECUTE IMMEDIATE restore_role;
+        SIGNAL SQLSTATE '42000' SET MESSAGE_TEXT =
+            '` + withoutRole + `. Grant EXECUTE, SELECT, INSERT, UPDATE, DELETE, TRIGGER to the user itself.';
+    END;
+    SET ROLE NONE;
+    EXECUTE IMMEDIATE 'CALL %[1]s()';
+    EXECUTE IMMEDIATE 'SELECT 1 FROM %[1]s';
+    EXECUTE IMMEDIATE 'INSERT INTO %[1]s VALUES (1) ON DUPLICATE KEY UPDATE id = 1';
+    EXECUTE IMMEDIATE 'DELETE FROM %[1]s';
+    EXECUTE IMMEDIATE 'CREATE TRIGGER %[1]s AFTER INSERT ON %[1]s FOR EACH ROW DO 1';
+    EXECUTE IMMEDIATE restore_role;
+END; END IF */`
+
+// mysqlInstallation adapts the statements of the schema to both servers, and leaves out what is present, unless that is nil.
 // Each procedure gets a digest of its text as its comment, by which a later installation recognizes it.
 func mysqlInstallation(script string, present map[string]bool) []string {
 	var statements []string
+	creates := false
 	for _, statement := range split(script) {
 		procedure := createsProcedure.FindStringSubmatch(statement)
 		trigger := createsTrigger.FindStringSubmatch(statement)
+		dropped := dropsProcedure.FindStringSubmatch(statement)
 		switch {
 		case procedure != nil:
 			digest := sha256.Sum256([]byte(statement))
@@ -107,6 +141,7 @@ func mysqlInstallation(script string, present map[string]bool) []string {
 			if present[comment] {
 				continue
 			}
+			creates = true
 			statement = strings.Replace(statement, "SQL SECURITY", "COMMENT '"+comment+"' SQL SECURITY", 1)
 			statements = append(statements,
 				"/*!80000 DROP PROCEDURE IF EXISTS "+procedure[1]+" */", // MySQL cannot replace a procedure
@@ -115,16 +150,17 @@ func mysqlInstallation(script string, present map[string]bool) []string {
 			if present[trigger[1]] {
 				continue
 			}
+			creates = true
 			statements = append(statements, limitsWait, createsTrigger.ReplaceAllString(statement, createsMissingTrigger), restoresWait)
+		case dropped != nil && present != nil && !present[dropped[1]]:
+			continue
 		default:
 			statements = append(statements, statement)
 		}
 	}
 
-	for _, replaced := range replacedProcedures {
-		if name := replaced.name + "_replaced"; !present[name] {
-			statements = append(statements, "CREATE PROCEDURE IF NOT EXISTS "+name+"() COMMENT '"+replaced.comment+"' BEGIN END")
-		}
+	if creates {
+		statements = slices.Insert(statements, 0, fmt.Sprintf(needsOwnPrivileges, "fencelock_nothing"))
 	}
-	return statements
+	return inOwnMode(statements)
 }

@@ -1,4 +1,6 @@
--- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- The fence of fencelock, version 2. Running this again is safe, and upgrades an earlier version.
+-- Every statement commits, so the order matters: holders keep passing, and any of the statements may turn out to be the last.
+--
 -- This table has one row. Without it, the fence refuses everybody.
 CREATE TABLE IF NOT EXISTS fencelock_installation (
     id INT NOT NULL PRIMARY KEY,
@@ -8,9 +10,9 @@ CREATE TABLE IF NOT EXISTS fencelock_installation (
     CONSTRAINT `fencelock FL007: a newer version of the fence is installed` CHECK (version > 0)
 ) ENGINE = InnoDB;
 
--- This violates a constraint if a newer version is installed.
+-- This violates a constraint if a newer version is installed. The version becomes 2 when the installation is complete.
 INSERT INTO fencelock_installation VALUES (1, 1, UUID())
-ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1);
+ON DUPLICATE KEY UPDATE version = IF(version > 2, 0, version);
 
 -- One row for each lock. Names are bytes, because text would compare "a", "A" and "a " as equal.
 CREATE TABLE IF NOT EXISTS fencelock_fence (
@@ -18,9 +20,12 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     token BIGINT NOT NULL CHECK (token > 0),       -- the highest that was admitted
     writer BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- the connection that passed last
     passes BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- raised by every transaction in which the writer locks the row
-    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token; see also fencelock_admit
+    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token
     raised BOOLEAN NOT NULL DEFAULT FALSE,         -- the last pass raised the token
-    entered BOOLEAN NOT NULL DEFAULT FALSE         -- the writer has entered a block, and not yet called fencelock_leave
+    entered BOOLEAN NOT NULL DEFAULT FALSE,        -- the writer has entered a block, and not yet called fencelock_leave
+    announced BIGINT UNSIGNED NOT NULL DEFAULT 0,  -- equals passes as long as the token has only been announced
+    inserts BIGINT NOT NULL DEFAULT 0,             -- rows inserted without the lock since the last pass that could read
+    missing INT NOT NULL DEFAULT 0                 -- protected tables that lack the lock's row; counted only for its first token
 ) ENGINE = InnoDB;
 
 -- fencelock_evict ends the connection that a row names. Because of these two triggers, a user who writes to the table by hand
@@ -43,9 +48,35 @@ CREATE TABLE IF NOT EXISTS fencelock_protection (
     guard VARBINARY(255) NOT NULL,
     lock_column VARBINARY(64) NOT NULL, -- has the rest of the lock's name, or is '' if guard is the whole name
     is_key BOOLEAN NOT NULL,            -- that column is the primary key, so inserts need no lock
-    free_inserts BOOLEAN NOT NULL,      -- holders do not learn of those inserts
-    digest VARBINARY(64) NOT NULL       -- of the triggers, from fencelock_digest
+    free_inserts BOOLEAN NOT NULL       -- holders do not learn of those inserts
 ) ENGINE = InnoDB;
+
+-- fencelock_upgrade adapts the tables of version 1. That version's triggers stay on a table until it is protected again, so what
+-- they use stays too: the column digest, and the procedures fencelock_digest and fencelock_foresee.
+CREATE OR REPLACE PROCEDURE fencelock_upgrade() SQL SECURITY INVOKER
+BEGIN
+    DECLARE own_timeout BIGINT DEFAULT @@lock_wait_timeout;
+    DECLARE CONTINUE HANDLER FOR 1060 BEGIN END; -- another installation has just added the columns
+    DECLARE EXIT HANDLER FOR SQLEXCEPTION
+    BEGIN
+        SET lock_wait_timeout = own_timeout;
+        RESIGNAL;
+    END;
+
+    SET lock_wait_timeout = 5; -- holders queue behind these statements, and cannot evict the one that they are waiting for
+    IF EXISTS (SELECT 1 FROM information_schema.columns
+        WHERE table_schema = DATABASE() AND table_name = 'fencelock_protection' AND column_name = 'digest' AND column_default IS NULL) THEN
+        ALTER TABLE fencelock_protection ALTER digest SET DEFAULT '';
+    END IF;
+    IF NOT EXISTS (SELECT 1 FROM information_schema.columns
+        WHERE table_schema = DATABASE() AND table_name = 'fencelock_fence' AND column_name = 'missing') THEN
+        ALTER TABLE fencelock_fence ADD announced BIGINT UNSIGNED NOT NULL DEFAULT 0,
+            ADD inserts BIGINT NOT NULL DEFAULT 0, ADD missing INT NOT NULL DEFAULT 0;
+    END IF;
+    SET lock_wait_timeout = own_timeout;
+END;
+
+CALL fencelock_upgrade();
 
 -- fencelock_need_transaction fails in autocommit mode, where a savepoint does not outlast its statement.
 CREATE OR REPLACE PROCEDURE fencelock_need_transaction() SQL SECURITY INVOKER
@@ -84,59 +115,69 @@ BEGIN
     END IF;
 END;
 
--- fencelock_inspect fails if a table that the lock guards has lost its triggers. With counting, it also counts the tables in which
--- the lock's row is missing from the caller's snapshot, and can be inserted without the lock. It runs as the user who installed it,
--- because only those who may drop triggers can see them.
+-- fencelock_is_key tells whether a column is the whole primary key of a table.
 --
 -- Here and below, a table's name has the catalog's character set, or a query would read all of the catalog. The detour through JSON
 -- makes it take on the catalog's collation, as a literal would. That collation depends on lower_case_table_names.
+CREATE OR REPLACE PROCEDURE fencelock_is_key(target VARCHAR(64) CHARACTER SET utf8mb3, key_column VARCHAR(64) CHARACTER SET utf8mb4,
+    OUT result BOOLEAN)
+SQL SECURITY INVOKER
+BEGIN
+    SELECT COUNT(*) = 1 AND CONVERT(MAX(column_name) USING utf8mb4) = key_column INTO result FROM information_schema.statistics
+    WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND index_name = 'PRIMARY';
+END;
+
+-- fencelock_inspect fails if a table that the lock guards has lost its triggers, or the primary key that they rely on. With counting,
+-- it also counts the tables in which the lock's row is missing from the caller's snapshot, and can be inserted without the lock.
+-- It runs as the user who installed it, because only those who may drop triggers can see them.
 CREATE OR REPLACE PROCEDURE fencelock_inspect(lock_name VARBINARY(255), counting BOOLEAN, OUT missing INT) SQL SECURITY DEFINER
 BEGIN
     DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb3;
-    DECLARE created DATETIME;
-    DECLARE stamp VARBINARY(512);
     DECLARE key_text VARBINARY(255);
-    DECLARE admits_inserts, has_triggers, checks_inserts, is_lost BOOLEAN;
-    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
-    DECLARE guarded CURSOR FOR SELECT table_name, lock_column, is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
+    DECLARE was_key, has_key, is_counted, has_triggers, is_version_1, is_present BOOLEAN;
+    DECLARE fault, message VARCHAR(128) CHARACTER SET utf8mb4;
+    DECLARE guarded CURSOR FOR
+        SELECT table_name, lock_column, is_key, counting AND is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
         FROM fencelock_protection WHERE guard = IF(lock_column = '', lock_name, LEFT(lock_name, LENGTH(guard)));
     DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+    DECLARE EXIT HANDLER FOR 1684 -- MariaDB's catalog has skipped a table
+        SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
+            'fencelock 40001: a table is being altered. Roll back and restart the transaction.';
 
     SET missing = 0;
     OPEN guarded;
-    LOOP
-        FETCH guarded INTO target, key_column, admits_inserts, key_text;
-
-        -- MariaDB parses triggers to list them, which takes a millisecond. There, renaming a table also renews its time of creation.
-        -- So a connection remembers that time, once it is too old for a copy to get the same one.
-        IF VERSION() LIKE '%MariaDB%' THEN
-            SELECT MAX(create_time) INTO created FROM information_schema.tables
-            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target));
-        END IF;
-        SET stamp = CONCAT('`', DATABASE(), '`', target, '`', UNIX_TIMESTAMP(created), ';');
-        IF LOCATE(stamp, @fencelock_inspected) THEN
-            SET has_triggers = TRUE, checks_inserts = TRUE;
-        ELSE
-            SELECT COUNT(*) > 0, MAX(RIGHT(trigger_name, 7) = '_insert') INTO has_triggers, checks_inserts FROM information_schema.triggers
+    each_table: WHILE fault IS NULL DO
+        FETCH guarded INTO target, key_column, was_key, is_counted, key_text;
+        SELECT SUM(suffix IN ('preinsert', 'insert', 'preupdate', 'update')) >= 4, MAX(suffix = 'inserted') INTO has_triggers, is_version_1
+        FROM (SELECT SUBSTRING_INDEX(trigger_name, '_', -1) AS suffix FROM information_schema.triggers
             WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
-                AND LEFT(trigger_name, 10) = 'fencelock_';
-            IF checks_inserts AND UNIX_TIMESTAMP(created) < UNIX_TIMESTAMP() - 1 THEN
-                SET @fencelock_inspected = CONCAT(stamp, LEFT(COALESCE(@fencelock_inspected, ''), 4096));
+                AND LEFT(trigger_name, 10) = 'fencelock_') AS own;
+
+        IF has_triggers IS NOT TRUE THEN
+            SELECT COUNT(*) INTO is_present FROM information_schema.tables
+            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND table_type <> 'VIEW';
+            IF is_present THEN -- unless it was unprotected after the snapshot
+                SELECT MAX('has lost its triggers') INTO fault FROM fencelock_protection
+                WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
+            END IF;
+            IF is_present OR NOT is_counted THEN
+                ITERATE each_table;
+            END IF;
+
+            -- The table was dropped or renamed. Triggers keep their names, in which a long table's name is a digest.
+            SELECT MAX(event_object_table) INTO target FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+                AND CAST(trigger_name AS BINARY) = CONCAT('fencelock_',
+                    CAST(IF(LENGTH(target) > 46, LEFT(SHA2(target, 256), 16), target) AS BINARY), '_insert');
+            IF target IS NULL THEN
+                ITERATE each_table;
             END IF;
         END IF;
 
-        IF NOT has_triggers THEN
-            SELECT COUNT(*) INTO is_lost FROM information_schema.tables
-            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND table_type <> 'VIEW';
-            IF is_lost THEN -- unless it was unprotected after the snapshot
-                SELECT COUNT(*) INTO is_lost FROM fencelock_protection WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
-            END IF;
-            IF is_lost THEN
-                SET message = CONCAT('fencelock FL007: ', LEFT(target, 50),
-                    ' has lost its triggers. Run --protect again, or --unprotect.');
-                SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
-            END IF;
-        ELSEIF counting AND admits_inserts AND checks_inserts THEN
+        IF was_key THEN
+            CALL fencelock_is_key(target, key_column, has_key);
+            SET fault = IF(has_key, NULL, 'has another primary key');
+        END IF;
+        IF is_counted AND has_key THEN
             BEGIN
                 -- The table or the column has just gone, or the column's type has no such value.
                 DECLARE EXIT HANDLER FOR 1054, 1146, 1267, 1300, 1525, 3854, 3988 BEGIN END;
@@ -147,30 +188,37 @@ BEGIN
                 PREPARE fencelock_query FROM @fencelock_query;
                 EXECUTE fencelock_query;
                 DEALLOCATE PREPARE fencelock_query;
-                SET missing = missing + (@fencelock_found = 0);
+                IF @fencelock_found = 0 THEN
+                    SET missing = missing + 1;
+                    SET fault = IF(is_version_1, 'has old triggers', NULL); -- they would not keep the count up to date
+                END IF;
             END;
         END IF;
-    END LOOP;
+    END WHILE;
+
+    SET message = CONCAT('fencelock FL007: ', LEFT(target, 48), ' ', fault, '. Run --protect again, or --unprotect.');
+    SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
 END;
 
--- fencelock_admit is the work of fencelock_pass and fencelock_advance.
+-- fencelock_raise is the work of every pass. A pass that is announcing commits before its holder has read anything.
 --
--- It also refuses a holder that may have missed an insert without the lock. Such an insert sets the predecessor to "inserted.N",
--- where N counts them. If the lock has no row, the insert leaves no trace here. So the first pass counts the lock's missing rows
--- in protected tables, and makes that a part of its receipt. While rows are missing, the predecessor ends with ".missing.N",
--- which is no part of the receipt, and each pass with this token counts again.
-CREATE OR REPLACE PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
-    receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
+-- It also refuses a holder that may have missed an insert without the lock. Such an insert is counted in the lock's row, and that
+-- count is a part of the next receipt. If the lock has no row, the insert leaves no trace here. So the lock's first pass counts its
+-- missing rows in protected tables instead, and while rows are missing, each pass with this token counts again. An announcement
+-- need not count: it creates the lock's row, and inserts until the token's next pass are no reason to refuse it.
+CREATE OR REPLACE PROCEDURE fencelock_raise(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
+    receipts BLOB, entering BOOLEAN, announcing BOOLEAN, OUT receipt VARBINARY(128))
 SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
-    DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
-    DECLARE earlier, latest, latest_in_snapshot, issuer VARBINARY(48);
-    DECLARE missing, missing_before INT;
-    DECLARE stem VARBINARY(128);
-    DECLARE committed BIGINT;
+    DECLARE highest, lowest, passed, inserted, lowest_in_snapshot, passed_in_snapshot, inserted_in_snapshot BIGINT;
+    DECLARE earlier, earlier_in_snapshot, issuer VARBINARY(48);
+    DECLARE missing_now, missing_before INT;
+    DECLARE was_announced, is_new BOOLEAN;
+    DECLARE stem, announcement VARBINARY(128);
+    DECLARE committed, committed_announcement BIGINT;
     DECLARE evicted BOOLEAN;
     DECLARE message VARCHAR(128);
 
@@ -203,6 +251,14 @@ BEGIN
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
                 'fencelock 40001: a read before the fence hides what was written since. Roll back and restart the transaction.';
         END;
+        DECLARE EXIT HANDLER FOR 1054, 1146 -- a restore has left out one of the tables, or brought back an older one
+        BEGIN
+            SET innodb_lock_wait_timeout = own_timeout;
+            ROLLBACK;
+            START TRANSACTION READ ONLY;
+            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT =
+                'fencelock FL007: the fence is incomplete. Run the newest "fencelock sql mysql", with --protect for each protected table.';
+        END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
             AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
@@ -215,7 +271,8 @@ BEGIN
         SET innodb_lock_wait_timeout = evict_after;
         INSERT INTO fencelock_fence (guard, token) VALUES (lock_name, lock_token)
         ON DUPLICATE KEY UPDATE guard = guard; -- locks the row, and leaves it as it is
-        SELECT token, passes, predecessor INTO highest, passed, latest FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
+        SELECT token, passes, predecessor, inserts, missing, announced = passes
+        INTO highest, passed, earlier, inserted, missing_before, was_announced FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
         IF highest > lock_token THEN
             SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,
                 '. If all fail, see docs/guides/sql.md.');
@@ -224,7 +281,8 @@ BEGIN
 
         -- A locking read sees the latest commit, and a plain one sees the transaction's snapshot. If they differ, the caller
         -- has started the snapshot too early, and would not see the previous holder's writes either.
-        SELECT MAX(passes), MAX(predecessor) INTO passed_in_snapshot, latest_in_snapshot FROM fencelock_fence WHERE guard = lock_name;
+        SELECT MAX(passes), MAX(predecessor), MAX(inserts) INTO passed_in_snapshot, earlier_in_snapshot, inserted_in_snapshot
+        FROM fencelock_fence WHERE guard = lock_name;
         IF passed = 0 THEN
             -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
             SELECT COALESCE(MAX(token), 0) INTO lowest FROM fencelock_floor
@@ -236,36 +294,51 @@ BEGIN
                 SIGNAL SQLSTATE 'FL002' SET MESSAGE_TEXT = message;
             END IF;
         END IF;
-        IF NOT (passed <=> passed_in_snapshot AND latest <=> latest_in_snapshot AND lowest <=> lowest_in_snapshot) THEN
+        IF NOT (passed <=> passed_in_snapshot AND earlier <=> earlier_in_snapshot AND inserted <=> inserted_in_snapshot
+            AND lowest <=> lowest_in_snapshot) THEN
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020;
         END IF;
 
-        SET missing_before = IF(highest = lock_token AND latest LIKE '%.missing.%', SUBSTRING_INDEX(latest, '.', -1), 0);
-        CALL fencelock_inspect(lock_name, passed = 0 OR missing_before > 0, missing);
+        -- Version 1 has stored its counts in the predecessor.
+        IF earlier LIKE 'inserted.%' THEN
+            SET inserted = inserted + SUBSTRING_INDEX(earlier, '.', -1), earlier = 'inserted';
+        ELSEIF earlier LIKE '%.missing.%' THEN
+            SET missing_before = SUBSTRING_INDEX(earlier, '.', -1), earlier = SUBSTRING_INDEX(earlier, '.missing.', 1);
+        END IF;
+
+        SET is_new = passed = 0 OR highest < lock_token;
+        CALL fencelock_inspect(lock_name, IF(is_new, passed = 0 AND NOT announcing, missing_before > 0), missing_now);
         IF passed = 0 THEN -- whoever has passed before has been pruned, which has changed the floor
-            SET earlier = CONCAT_WS('.', 'floor', lowest, NULLIF(missing, 0));
-        ELSEIF highest < lock_token THEN
-            SET earlier = CONCAT_WS('.', highest, passed, IF(latest LIKE 'inserted.%', SUBSTRING_INDEX(latest, '.', -1), NULL));
-        ELSEIF latest LIKE 'inserted.%' OR missing < missing_before THEN
+            SET earlier = CONCAT_WS('.', 'floor', lowest, NULLIF(missing_now, 0));
+        ELSEIF is_new THEN
+            SET earlier = CONCAT(highest, '.', passed);
+        ELSEIF NOT was_announced AND (inserted > 0 OR missing_now < missing_before) THEN
             SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
                 'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
-        ELSE
-            SET earlier = SUBSTRING_INDEX(latest, '.missing.', 1);
+        END IF;
+        IF inserted > 0 AND NOT announcing THEN
+            SET earlier = CONCAT(earlier, '.i', inserted), inserted = 0;
         END IF;
 
         SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer
-        FROM fencelock_installation WHERE version = 1;
+        FROM fencelock_installation WHERE version <= 2;
         IF issuer IS NULL THEN
-            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
+            SIGNAL SQLSTATE 'FL007' SET MYSQL_ERRNO = 1146;
         END IF;
-        SET stem = CONCAT(issuer, earlier, ':');
-        SET receipt = CONCAT(stem, passed + 1);
+        SET stem = CONCAT(issuer, earlier, ':'), announcement = CONCAT(issuer, 'announced:');
+        SET receipt = CONCAT(IF(announcing, announcement, stem), passed + 1);
 
         -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+        -- An announcement vouches for no read, so it only has to be there still.
+        IF INSTR(receipts, CONCAT('committed-', announcement)) THEN
+            SET committed_announcement = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', announcement), -1), ' ', 1);
+        END IF;
+        SET receipts = REPLACE(receipts, announcement, '');
         IF INSTR(receipts, CONCAT('committed-', stem)) THEN
             SET committed = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', stem), -1), ' ', 1);
         END IF;
-        IF INSTR(receipts, CONCAT('committed-', issuer)) AND (passed >= committed) IS NOT TRUE THEN
+        IF committed_announcement > IF(is_new, 0, passed)
+            OR (INSTR(receipts, CONCAT('committed-', issuer)) AND (passed >= committed) IS NOT TRUE) THEN
             SIGNAL SQLSTATE 'FL008' SET MESSAGE_TEXT =
                 'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.';
         END IF;
@@ -276,11 +349,11 @@ BEGIN
 
         UPDATE fencelock_fence
         SET entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
-            raised = passed = 0 OR token < lock_token, token = lock_token, passes = passes + 1,
-            predecessor = CONCAT_WS('.missing.', earlier, NULLIF(missing, 0))
+            token = lock_token, raised = is_new, passes = passed + 1,
+            announced = IF(announcing AND (is_new OR was_announced), passed + 1, 0),
+            predecessor = earlier, inserts = inserted, missing = missing_now
         WHERE guard = lock_name;
         SET innodb_lock_wait_timeout = own_timeout;
-        SET @fencelock_entering = entering; -- only a hint, which saves the triggers work
     END;
 END;
 
@@ -292,7 +365,7 @@ CREATE OR REPLACE PROCEDURE fencelock_pass(lock_name TEXT CHARACTER SET utf8mb4,
 SQL SECURITY INVOKER
 BEGIN
     DECLARE issued VARBINARY(128);
-    CALL fencelock_admit(lock_name, lock_token, receipts, entering, issued);
+    CALL fencelock_raise(lock_name, lock_token, receipts, entering, FALSE, issued);
     SELECT CONVERT(issued USING ascii) AS receipt;
 END;
 
@@ -300,41 +373,52 @@ END;
 CREATE OR REPLACE PROCEDURE fencelock_advance(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
 BEGIN
     DECLARE issued VARBINARY(128);
-    CALL fencelock_admit(lock_name, lock_token, '', FALSE, issued);
+    CALL fencelock_raise(lock_name, lock_token, '', FALSE, FALSE, issued);
+END;
+
+-- fencelock_announce is fencelock_pass for a holder that has no receipts yet, reads nothing, and commits at once.
+CREATE OR REPLACE PROCEDURE fencelock_announce(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(128);
+    CALL fencelock_raise(lock_name, lock_token, '', FALSE, TRUE, issued);
+    SELECT CONVERT(issued USING ascii) AS receipt;
 END;
 
 -- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
 CREATE OR REPLACE PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) SQL SECURITY INVOKER
 BEGIN
     DECLARE was_entered BOOLEAN;
-    DECLARE missing, expected INT;
+    DECLARE missing_now, expected INT;
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
-    SET @fencelock_entering = FALSE;
     CALL fencelock_need_transaction();
-    IF NOT was_entered THEN
-        ROLLBACK;
-        START TRANSACTION READ ONLY;
-        SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT =
-            'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
-    END IF;
-
-    -- The triggers have counted the holder's own changes. If fewer rows are missing, it has written over one that its snapshot hid:
-    -- a row that was inserted before the lock's first pass, as when a transaction passes several fences.
-    SELECT IF(predecessor LIKE '%.missing.%', SUBSTRING_INDEX(predecessor, '.', -1), 0) INTO expected FROM fencelock_fence
-    WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
-    IF expected > 0 THEN
-        CALL fencelock_inspect(CAST(lock_name AS BINARY), TRUE, missing);
-        IF missing < expected THEN
+    BEGIN
+        DECLARE EXIT HANDLER FOR SQLEXCEPTION
+        BEGIN
             ROLLBACK;
             START TRANSACTION READ ONLY;
-            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
-                'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
+            RESIGNAL;
+        END;
+        IF NOT was_entered THEN
+            SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT =
+                'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
         END IF;
-        UPDATE fencelock_fence SET predecessor = CONCAT_WS('.missing.', SUBSTRING_INDEX(predecessor, '.missing.', 1), NULLIF(missing, 0))
-        WHERE guard = CAST(lock_name AS BINARY);
-    END IF;
+
+        -- The triggers have counted the holder's own changes. If fewer rows are missing, it has written over one that its snapshot hid:
+        -- a row that was inserted before the lock's first pass, as when a transaction passes several fences.
+        -- The count is in the predecessor if the block has begun in version 1.
+        SELECT IF(predecessor LIKE '%.missing.%', SUBSTRING_INDEX(predecessor, '.', -1), missing) INTO expected FROM fencelock_fence
+        WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
+        IF expected > 0 THEN
+            CALL fencelock_inspect(CAST(lock_name AS BINARY), TRUE, missing_now);
+            IF missing_now < expected THEN
+                SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                    'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
+            END IF;
+            UPDATE fencelock_fence SET missing = missing_now WHERE guard = CAST(lock_name AS BINARY);
+        END IF;
+    END;
 END;
 
 -- fencelock_next_token is for holders of a lock that has no tokens of its own. It raises the fence to a new token, commits, and only
@@ -373,7 +457,7 @@ BEGIN
             END;
 
             -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
-            CALL fencelock_admit(lock_name, 999999999999999, '', FALSE, issued);
+            CALL fencelock_raise(lock_name, 999999999999999, '', FALSE, TRUE, issued);
             -- The predecessor has the token of the previous pass, or else the floor.
             SELECT GREATEST(CAST(SUBSTRING_INDEX(REPLACE(predecessor, 'floor.', ''), '.', 1) AS SIGNED) + 1,
                 TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)
@@ -385,12 +469,35 @@ BEGIN
     UNTIL drawn IS NOT NULL END REPEAT;
 END;
 
--- fencelock_need_innodb comes before the triggers that protect a table. Other engines keep a write that a trigger has refused.
-CREATE OR REPLACE PROCEDURE fencelock_need_innodb(target VARCHAR(64) CHARACTER SET utf8mb4) SQL SECURITY INVOKER
+-- fencelock_need_protectable comes before the triggers that protect a table, and fails if they would not work.
+-- The second argument is the name of one of them.
+CREATE OR REPLACE PROCEDURE fencelock_need_protectable(target VARCHAR(64) CHARACTER SET utf8mb4, wanted VARCHAR(64) CHARACTER SET utf8mb4)
+SQL SECURITY INVOKER
 BEGIN
+    DECLARE other VARCHAR(64) CHARACTER SET utf8mb4;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+
+    IF NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version = 2) THEN
+        SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT =
+            'fencelock FL007: the fence is incomplete, or of another version. Run the newest "fencelock sql mysql".';
+    END IF;
     IF EXISTS (SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = target AND engine <> 'InnoDB') THEN
         SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'fencelock: only InnoDB tables can be protected, because other engines do not roll back';
     END IF;
+
+    -- Triggers keep their names when a table is renamed.
+    SELECT MIN(event_object_table) INTO other FROM information_schema.triggers
+    WHERE trigger_schema = DATABASE() AND trigger_name = wanted AND event_object_table <> target;
+    IF other IS NOT NULL THEN
+        SET message = CONCAT('fencelock: the triggers have moved to ', LEFT(other, 44), ': drop that table, or run --unprotect first');
+        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = message;
+    END IF;
+
+    -- The triggers and fencelock_register run as this user. Preparing a statement checks its privileges, and locks no row.
+    PREPARE fencelock_query FROM 'INSERT INTO fencelock_fence (guard, token) VALUES (?, 1) ON DUPLICATE KEY UPDATE token = token';
+    PREPARE fencelock_query FROM 'DELETE FROM fencelock_fence WHERE guard = ?';
+    PREPARE fencelock_query FROM 'INSERT INTO fencelock_protection (guard) VALUES (?) ON DUPLICATE KEY UPDATE guard = guard';
+    DEALLOCATE PREPARE fencelock_query;
 END;
 
 -- fencelock_need_no_cascade fails if a foreign key can change a table's protected columns or delete its rows, because cascades run
@@ -436,100 +543,22 @@ BEGIN
     END IF;
 END;
 
--- fencelock_need_name fails if a trigger's name is taken by another table, because triggers keep their names when a table is renamed.
-CREATE OR REPLACE PROCEDURE fencelock_need_name(target VARCHAR(64) CHARACTER SET utf8mb4, wanted VARCHAR(64) CHARACTER SET utf8mb4)
-SQL SECURITY INVOKER
-BEGIN
-    DECLARE other VARCHAR(64) CHARACTER SET utf8mb4;
-    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
-    SELECT MIN(event_object_table) INTO other FROM information_schema.triggers
-    WHERE trigger_schema = DATABASE() AND trigger_name = wanted AND event_object_table <> target;
-    IF other IS NOT NULL THEN
-        SET message = CONCAT('fencelock: the triggers have moved to ', LEFT(other, 44), ': drop that table, or run --unprotect first');
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = message;
-    END IF;
-END;
-
--- fencelock_digest identifies the triggers that check a table's writes after the change.
-CREATE OR REPLACE PROCEDURE fencelock_digest(target VARCHAR(64) CHARACTER SET utf8mb3, OUT result VARBINARY(64)) SQL SECURITY INVOKER
-BEGIN
-    SELECT SHA2(COALESCE(GROUP_CONCAT(SHA2(action_statement, 256) ORDER BY event_manipulation), ''), 256) INTO result
-    FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
-        AND LEFT(trigger_name, 10) = 'fencelock_' AND RIGHT(trigger_name, 7) IN ('_insert', '_update', '_delete');
-END;
-
 -- fencelock_register comes after the triggers that protect a table. It writes nothing if the table's row is up to date.
 CREATE OR REPLACE PROCEDURE fencelock_register(target VARCHAR(64) CHARACTER SET utf8mb4, new_guard VARCHAR(255) CHARACTER SET utf8mb4,
     new_column VARCHAR(64) CHARACTER SET utf8mb4, new_free_inserts BOOLEAN)
 SQL SECURITY INVOKER
 BEGIN
-    DECLARE new_digest VARBINARY(64);
     DECLARE new_is_key, is_current BOOLEAN;
-    CALL fencelock_digest(target, new_digest);
-    SELECT COUNT(*) = 1 AND CONVERT(MAX(column_name) USING utf8mb4) = new_column INTO new_is_key FROM information_schema.statistics
-    WHERE table_schema = DATABASE() AND table_name = target AND index_name = 'PRIMARY';
-
-    SELECT COUNT(*) INTO is_current FROM fencelock_protection
-    WHERE table_name = CAST(target AS BINARY) AND is_key = new_is_key AND free_inserts = new_free_inserts AND digest = new_digest;
+    CALL fencelock_is_key(target, new_column, new_is_key);
+    SELECT COUNT(*) INTO is_current FROM fencelock_protection WHERE table_name = CAST(target AS BINARY)
+        AND guard = CAST(new_guard AS BINARY) AND lock_column = CAST(new_column AS BINARY)
+        AND is_key = new_is_key AND free_inserts = new_free_inserts;
     IF NOT is_current THEN
-        INSERT INTO fencelock_protection VALUES (target, new_guard, new_column, new_is_key, new_free_inserts, new_digest)
-        ON DUPLICATE KEY UPDATE
-            guard = new_guard, lock_column = new_column, is_key = new_is_key, free_inserts = new_free_inserts, digest = new_digest;
+        INSERT INTO fencelock_protection (table_name, guard, lock_column, is_key, free_inserts)
+        VALUES (target, new_guard, new_column, new_is_key, new_free_inserts)
+        ON DUPLICATE KEY UPDATE guard = new_guard, lock_column = new_column, is_key = new_is_key, free_inserts = new_free_inserts;
     END IF;
     COMMIT;
-END;
-
--- fencelock_foresee serves a trigger that runs before a change and has found that the lock is missing. It tells whether the trigger
--- after the change would refuse the write too. The verdict is "refused", "unknown", or for an insert one of two more. An upsert
--- or INSERT IGNORE may run into any row ("unless duplicate"), or only into a row of this lock ("unless present").
-CREATE OR REPLACE PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb3, asking VARCHAR(64) CHARACTER SET utf8mb4,
-    event_name VARBINARY(6), depends_on_new BOOLEAN, OUT verdict VARBINARY(16))
-SQL SECURITY INVOKER
-foresee: BEGIN
-    DECLARE actual VARBINARY(64);
-    DECLARE named, source, last_trigger VARCHAR(64) CHARACTER SET utf8mb4;
-    DECLARE is_chosen_late BOOLEAN DEFAULT FALSE;
-    DECLARE unique_keys, keys_with_column, is_primary INT;
-    DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;
-    SET verdict = 'unknown';
-
-    -- Somebody may have dropped or replaced the other triggers.
-    CALL fencelock_digest(target, actual);
-    SELECT lock_column INTO named FROM fencelock_protection WHERE table_name = CAST(target AS BINARY) AND digest = actual;
-    IF named IS NULL THEN
-        LEAVE foresee;
-    END IF;
-
-    -- A trigger that runs later may yet change the new row.
-    IF depends_on_new THEN
-        SELECT trigger_name INTO last_trigger FROM information_schema.triggers
-        WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target)) AND action_timing = 'BEFORE'
-            AND CAST(event_manipulation AS BINARY) = event_name ORDER BY action_order DESC LIMIT 1;
-        IF NOT last_trigger <=> asking THEN
-            LEAVE foresee;
-        END IF;
-    END IF;
-    IF event_name <> 'INSERT' THEN
-        SET verdict = 'refused';
-        LEAVE foresee;
-    END IF;
-
-    -- A unique key can only lead to a row of the same lock if it has all of the lock's column, or of the column that it copies.
-    SELECT extra LIKE '%auto_increment%' OR extra LIKE '%DEFAULT_GENERATED%', LEFT(TRIM(BOTH '`' FROM generation_expression), 64)
-    INTO is_chosen_late, source FROM information_schema.columns
-    WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND CONVERT(column_name USING utf8mb4) = named;
-    SELECT COUNT(DISTINCT index_name),
-        COUNT(DISTINCT IF(CONVERT(column_name USING utf8mb4) IN (named, source) AND sub_part IS NULL, index_name, NULL)),
-        SUM(index_name = 'PRIMARY') = 1 AND SUM(index_name = 'PRIMARY' AND CONVERT(column_name USING utf8mb4) = named) = 1
-    INTO unique_keys, keys_with_column, is_primary FROM information_schema.statistics
-    WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND non_unique = 0;
-    SET verdict = CASE
-        WHEN is_chosen_late OR is_primary THEN 'unknown'
-        WHEN unique_keys = 0 THEN 'refused'
-        WHEN @@log_bin AND @@binlog_format <> 'ROW' THEN 'unless duplicate' -- there, the search would lock other rows
-        WHEN unique_keys = keys_with_column OR named = '' THEN 'unless present'
-        ELSE 'unless duplicate'
-    END;
 END;
 
 -- fencelock_prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
@@ -579,3 +608,18 @@ BEGIN
     UNTIL batch = 0 END REPEAT;
     SELECT deleted;
 END;
+
+-- These belong to version 1.
+DROP PROCEDURE IF EXISTS fencelock_admit;
+
+DROP PROCEDURE IF EXISTS fencelock_admit_replaced;
+
+DROP PROCEDURE IF EXISTS fencelock_leave_replaced;
+
+DROP PROCEDURE IF EXISTS fencelock_need_innodb;
+
+DROP PROCEDURE IF EXISTS fencelock_need_name;
+
+UPDATE fencelock_installation SET version = 2 WHERE id = 1 AND version < 2;
+
+COMMIT;
