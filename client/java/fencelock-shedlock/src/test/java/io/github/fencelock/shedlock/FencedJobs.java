@@ -36,6 +36,7 @@ import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.mock.web.MockHttpServletResponse;
 import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.web.context.request.ServletWebRequest;
 import org.springframework.web.filter.RequestContextFilter;
 
@@ -91,6 +92,21 @@ abstract class FencedJobs {
         bank.teller.addAsJob(id, 1, NO_PAUSE);
 
         assertThat(bank.balance(id)).isEqualTo(103);
+    }
+
+    @Test
+    void aJobInsertsItsRowBeforeItsFirstTransaction() throws Throwable {
+        String name = Rig.lockName();
+        bank.jdbc.execute("CREATE TABLE runs (job text PRIMARY KEY, count int)");
+        bank.jdbc.queryForList("SELECT fencelock.protect('runs', ?, 'job', '{}')", name + "/");
+
+        runTask(name + "/report", () -> {
+            bank.jdbc.update("INSERT INTO runs VALUES ('report', 0) ON CONFLICT DO NOTHING");
+            bank.bean(TransactionTemplate.class).execute(status -> bank.jdbc.update("UPDATE runs SET count = 1"));
+        });
+
+        assertThat(bank.jdbc.queryForObject("SELECT count FROM runs", Integer.class))
+                .isOne();
     }
 
     @Test

@@ -45,6 +45,9 @@ final class FencingListener implements TransactionExecutionListener {
     private static final boolean JPA = ClassUtils.isPresent(
             "org.springframework.orm.jpa.EntityManagerHolder", FencingListener.class.getClassLoader());
 
+    /** The name of the empty transaction with which a scope begins. */
+    private static final String ANNOUNCEMENT = "fencelock.announce";
+
     /** The open scopes of each thread. Another thread may remove one. */
     private final ThreadLocal<List<Entry>> entries = ThreadLocal.withInitial(CopyOnWriteArrayList::new);
 
@@ -114,12 +117,15 @@ final class FencingListener implements TransactionExecutionListener {
                 .toList();
     }
 
-    /** Commits a transaction that only passes the fence. */
+    /** Commits a transaction that only raises the fence. */
     private void raise() {
+        var empty = new TransactionTemplate(manager);
+        empty.setName(ANNOUNCEMENT);
+
         Retry retry = Retry.beforeWork();
         while (true) {
             try {
-                new TransactionTemplate(manager).executeWithoutResult(FencingListener::requirePass);
+                empty.executeWithoutResult(FencingListener::requirePass);
                 return;
             } catch (UnavailableException e) {
                 retry.pause(e, holders());
@@ -202,7 +208,9 @@ final class FencingListener implements TransactionExecutionListener {
             }
 
             List<TokenHolder> holders = holders();
-            Pass pass = Pass.join(connection, database.schema(), holders);
+            Pass pass = ANNOUNCEMENT.equals(transaction.getTransactionName())
+                    ? Pass.announce(connection, database.schema(), holders)
+                    : Pass.join(connection, database.schema(), holders);
             uncommitted.put(transaction, holders);
             TransactionSynchronizationManager.registerSynchronization(new Completion(pass, connection));
             TransactionSynchronizationManager.setCurrentTransactionReadOnly(transaction.isReadOnly());

@@ -85,8 +85,9 @@ public class TransactionFence implements LockInterceptor, ThreadFence {
     /**
      * Fences this thread's transactions until the scope is closed. Scopes of different locks may be nested.
      *
-     * <p>It first commits a transaction that only passes the fence. That shuts older holders out, even if the later
-     * transactions roll back, or a read runs outside them.
+     * <p>It first commits a transaction that only raises the fence. That shuts older holders out, even if the later
+     * transactions roll back, or a read runs outside them. Until its first own transaction, the holder may still insert
+     * its lock's row outside one.
      *
      * @param holder a lock, a hold, or the result of {@link #nextToken}
      * @return the scope, which must be closed

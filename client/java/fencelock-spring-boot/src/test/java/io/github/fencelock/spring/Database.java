@@ -39,11 +39,30 @@ record Database(String dialect, String url, Supplier<DataSource> sources) {
         return this;
     }
 
-    /** Opens an account with a balance of 100. Its ID is random, because all tests share the cluster. */
+    /** Returns the ID of an account that has no row. It is random, because all tests share the cluster. */
+    static long newId() {
+        return ThreadLocalRandom.current().nextLong(1, Long.MAX_VALUE);
+    }
+
+    /** Creates an empty account unless it exists, on a connection that commits at once. */
+    void createIfMissing(long id) {
+        jdbc().update(upsert(), id);
+    }
+
+    String upsert() {
+        return "INSERT INTO accounts VALUES (?, 0) "
+                + (dialect.equals("mysql") ? "ON DUPLICATE KEY UPDATE id = id" : "ON CONFLICT DO NOTHING");
+    }
+
+    /** Opens an account with a balance of 100. */
     long openAccount() {
-        long id = ThreadLocalRandom.current().nextLong(1, Long.MAX_VALUE);
+        long id = newId();
         jdbc().update("INSERT INTO accounts VALUES (?, 100)", id);
         return id;
+    }
+
+    String fenceTable() {
+        return dialect.equals("mysql") ? "fencelock_fence" : "fencelock.fence";
     }
 
     int balance(long id) {

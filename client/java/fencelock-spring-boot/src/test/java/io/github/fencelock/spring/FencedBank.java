@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.grack.nanojson.JsonArray;
 import com.grack.nanojson.JsonObject;
+import io.github.fencelock.FenceLostException;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.LockInterceptor.Scope;
 import io.github.fencelock.Rig;
@@ -205,6 +206,96 @@ abstract class FencedBank {
         });
 
         assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void aHolderInsertsItsRowBeforeItsFirstTransaction(@Autowired JdbcTemplate jdbc) throws Exception {
+        long created = Database.newId();
+
+        locks.runWithLock("accounts/" + created, TIMEOUT, lock -> {
+            jdbc.update(database.upsert(), created);
+            teller.add(created, 10);
+            teller.add(created, 10);
+        });
+
+        assertThat(database.balance(created)).isEqualTo(20);
+    }
+
+    // An inner scope raises the outer one's fence again. ShedLock's scope begins with a drawn token.
+    @Test
+    void neitherAnInnerScopeNorADrawnTokenCountsAsATransaction() {
+        long outer = Database.newId();
+        long inner = Database.newId();
+
+        try (var _ = fence.enter(fence.nextToken("accounts/" + outer));
+                var _ = fence.enter(fence.nextToken("accounts/" + inner))) {
+            database.createIfMissing(outer);
+            database.createIfMissing(inner);
+            transactions.execute(status -> teller.add(outer, -10) + teller.add(inner, 10));
+        }
+
+        assertThat(database.balance(outer)).isEqualTo(-10);
+        assertThat(database.balance(inner)).isEqualTo(10);
+    }
+
+    @Test
+    void aHolderCreatesItsRowInATransaction(@Autowired JdbcTemplate jdbc) throws Exception {
+        long saved = Database.newId();
+        long upserted = Database.newId();
+
+        locks.runWithLocks(List.of("accounts/" + saved, "accounts/" + upserted), TIMEOUT, held -> {
+            if (!accounts.existsById(saved)) {
+                accounts.save(new Account(saved));
+            }
+            transactions.execute(status -> jdbc.update(database.upsert(), upserted) + teller.add(upserted, 10));
+            teller.add(saved, 10);
+        });
+
+        assertThat(database.balance(saved)).isEqualTo(10);
+        assertThat(database.balance(upserted)).isEqualTo(10);
+    }
+
+    // The insert could be anybody's, and the holder has seen that the row is missing.
+    @Test
+    void anInsertAfterTheFirstTransactionIsRefused() {
+        for (boolean rollsBack : List.of(false, true)) {
+            long created = Database.newId();
+            try (var _ = fence.enter(TokenHolder.of("accounts/" + created, 1))) {
+                transactions.executeWithoutResult(status -> {
+                    assertThat(accounts.existsById(created)).isFalse();
+                    if (rollsBack) {
+                        status.setRollbackOnly();
+                    }
+                });
+                database.createIfMissing(created);
+
+                assertThatThrownBy(() -> teller.add(created, 10))
+                        .as("after a rollback: " + rollsBack)
+                        .isInstanceOf(StaleException.class)
+                        .hasMessageContaining("FL006");
+            }
+        }
+    }
+
+    // Raising the fence without the receipts would make up for the lost passes.
+    @Test
+    void aSecondScopeNoticesALostCommit() {
+        TokenHolder holder = TokenHolder.of(name, 1);
+        fence.run(holder, _ -> teller.add(id, -10));
+        database.jdbc().update("UPDATE " + database.fenceTable() + " SET passes = 1 WHERE guard = ?", name);
+
+        assertThatThrownBy(() -> fence.enter(holder)).isInstanceOf(FenceLostException.class);
+    }
+
+    // An older holder could have changed what this one has read outside a transaction.
+    @Test
+    void theFirstTransactionNoticesThatTheFenceHasGoneBack() {
+        try (var _ = fence.enter(TokenHolder.of(name, 2))) {
+            database.jdbc().update("DELETE FROM " + database.fenceTable() + " WHERE guard = ?", name);
+            deposit(TokenHolder.of(name, 1));
+
+            assertThatThrownBy(() -> teller.add(id, -10)).isInstanceOf(FenceLostException.class);
+        }
     }
 
     @Test

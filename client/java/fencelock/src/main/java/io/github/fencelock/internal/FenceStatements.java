@@ -64,6 +64,11 @@ final class FenceStatements {
         return call(sql, holder.name(), holder.token(), receipts);
     }
 
+    /** Raises the fence without looking at protected tables or opening them, and returns the receipt. */
+    String announce(TokenHolder holder) throws SQLException {
+        return call((mysql ? "CALL " : "SELECT ") + prefix + "announce(?, ?)", holder.name(), holder.token());
+    }
+
     /** Closes protected tables, and reports whether this is still the transaction that passed. */
     boolean leave(TokenHolder holder) throws SQLException {
         String sql = mysql ? "CALL fencelock_leave(?, ?)" : "SELECT " + prefix + "check(?, ?)";

@@ -41,6 +41,7 @@ public final class Pass implements AutoCloseable {
     private final FenceStatements statements;
     private final Collection<TokenHolder> holders;
     private final Map<TokenHolder, String> receipts = new LinkedHashMap<>();
+    private final List<TokenHolder> entered = new ArrayList<>(); // all but those that were only announced
 
     private final List<Turn> turns = new ArrayList<>();
     private final Thread thread = Thread.currentThread();
@@ -60,6 +61,24 @@ public final class Pass implements AutoCloseable {
      */
     public static Pass join(Connection connection, String schema, Collection<? extends TokenHolder> holders)
             throws SQLException {
+        return join(connection, schema, holders, false);
+    }
+
+    /**
+     * Like {@link #join}, in a transaction that runs no work and commits at once.
+     *
+     * <p>A pass notes which of the lock's rows are missing, and the holder is refused if one of them is then inserted
+     * outside its transactions. A holder that has read nothing needs no such protection, and may be about to insert the
+     * row itself. So it is only announced. Any other holder passes, because it has to show its receipts.
+     */
+    public static Pass announce(Connection connection, String schema, Collection<? extends TokenHolder> holders)
+            throws SQLException {
+        return join(connection, schema, holders, true);
+    }
+
+    private static Pass join(
+            Connection connection, String schema, Collection<? extends TokenHolder> holders, boolean announcing)
+            throws SQLException {
         holders.forEach(TokenHolder::check);
         if (connection.getAutoCommit()) {
             throw new UsageException("the connection commits each statement, so nothing would be fenced: begin a"
@@ -70,7 +89,7 @@ public final class Pass implements AutoCloseable {
         Savepoint start = new FenceStatements(connection, schema).mysql ? null : connection.setSavepoint();
         while (true) {
             try {
-                return open(connection, schema, holders, retry);
+                return open(connection, schema, holders, retry, announcing);
             } catch (UnavailableException e) {
                 if (!(e.getCause() instanceof SQLException cause && "55P03".equals(cause.getSQLState()))) {
                     throw e; // not PostgreSQL's lock timeout, so only a new transaction can succeed
@@ -84,19 +103,38 @@ public final class Pass implements AutoCloseable {
     /** Makes one attempt to pass the fences, without asking whether the locks are still held. */
     static Pass open(Connection connection, String schema, Collection<? extends TokenHolder> holders, Retry retry)
             throws SQLException {
+        return open(connection, schema, holders, retry, false);
+    }
+
+    private static Pass open(
+            Connection connection,
+            String schema,
+            Collection<? extends TokenHolder> holders,
+            Retry retry,
+            boolean announcing)
+            throws SQLException {
         Pass pass = new Pass(new FenceStatements(connection, schema), inNameOrder(holders));
         try {
             for (TokenHolder holder : pass.holders) {
                 pass.awaitTurn(new Turn(connection.getMetaData().getURL(), holder.sequencer()), retry);
-                String receipt = pass.statements.pass(holder, Receipts.of(holder));
-                Receipts.keep(holder, receipt, false);
-                pass.receipts.put(holder, receipt);
+                if (announcing && !Receipts.hasPassed(holder)) {
+                    pass.receipts.put(holder, pass.statements.announce(holder));
+                } else {
+                    pass.enter(holder);
+                }
             }
             return pass;
         } catch (Throwable e) {
             pass.close();
             throw e;
         }
+    }
+
+    private void enter(TokenHolder holder) throws SQLException {
+        String receipt = statements.pass(holder, Receipts.of(holder));
+        Receipts.keepPass(holder, receipt);
+        receipts.put(holder, receipt);
+        entered.add(holder);
     }
 
     /** Sorts by the bytes of the names, as all other clients do, so that two transactions cannot deadlock. */
@@ -156,7 +194,7 @@ public final class Pass implements AutoCloseable {
     /** Reports whether this is still the transaction that passed. */
     boolean leaveFences() throws SQLException {
         if (!left) {
-            for (TokenHolder holder : holders) {
+            for (TokenHolder holder : entered) {
                 intact = intact && statements.leave(holder);
             }
             left = true;
@@ -172,7 +210,7 @@ public final class Pass implements AutoCloseable {
      */
     public boolean leaveCommitted() throws SQLException {
         boolean any = false;
-        for (TokenHolder holder : holders) {
+        for (TokenHolder holder : entered) {
             any |= statements.leaveCommitted(holder);
         }
         return any;
@@ -200,7 +238,7 @@ public final class Pass implements AutoCloseable {
     }
 
     void keepCommitted() {
-        receipts.forEach((holder, receipt) -> Receipts.keep(holder, receipt, true));
+        receipts.forEach(Receipts::keepCommitted);
     }
 
     /**

@@ -20,27 +20,48 @@ import java.util.Map;
 final class Receipts {
     private static final int MAX_HOLDERS = 100_000;
 
-    /** For each sequencer, least recently used first: the number of the last committed pass of each receipt prefix, or 0. */
-    private static final Map<String, Map<String, Long>> PREFIXES = new LinkedHashMap<>(16, 0.75f, true);
+    /** By sequencer, least recently used first. */
+    private static final Map<String, Receipts> HOLDERS = new LinkedHashMap<>(16, 0.75f, true);
+
+    /** The number of the last committed pass of each receipt prefix, or 0. */
+    private final Map<String, Long> prefixes = new HashMap<>();
+
+    private boolean hasPassed;
 
     private Receipts() {}
 
     /** Returns a holder's receipts in the format that the database expects. */
     static synchronized String of(TokenHolder holder) {
-        return PREFIXES.getOrDefault(holder.sequencer(), Map.of()).entrySet().stream()
+        return HOLDERS.getOrDefault(holder.sequencer(), new Receipts()).prefixes.entrySet().stream()
                 .map(prefix ->
                         prefix.getValue() == 0 ? prefix.getKey() : "committed-" + prefix.getKey() + prefix.getValue())
                 .collect(joining(" "));
     }
 
-    static synchronized void keep(TokenHolder holder, String receipt, boolean committed) {
+    /** Reports whether the holder has done more at any fence than to announce itself. */
+    static synchronized boolean hasPassed(TokenHolder holder) {
+        return HOLDERS.getOrDefault(holder.sequencer(), new Receipts()).hasPassed;
+    }
+
+    /** Keeps the receipt of a pass whose transaction may yet be rolled back. */
+    static synchronized void keepPass(TokenHolder holder, String receipt) {
+        keep(holder, receipt, false).hasPassed = true;
+    }
+
+    /** Keeps the receipt of a pass or an announcement that has been committed. */
+    static synchronized void keepCommitted(TokenHolder holder, String receipt) {
+        keep(holder, receipt, true);
+    }
+
+    private static Receipts keep(TokenHolder holder, String receipt, boolean committed) {
         int end = receipt.lastIndexOf(':') + 1;
         long number = committed ? Long.parseLong(receipt.substring(end)) : 0;
-        PREFIXES.computeIfAbsent(holder.sequencer(), sequencer -> new HashMap<>())
-                .merge(receipt.substring(0, end), number, Math::max);
+        Receipts kept = HOLDERS.computeIfAbsent(holder.sequencer(), sequencer -> new Receipts());
+        kept.prefixes.merge(receipt.substring(0, end), number, Math::max);
 
-        if (PREFIXES.size() > MAX_HOLDERS) {
-            PREFIXES.remove(PREFIXES.keySet().iterator().next());
+        if (HOLDERS.size() > MAX_HOLDERS) {
+            HOLDERS.remove(HOLDERS.keySet().iterator().next());
         }
+        return kept;
     }
 }

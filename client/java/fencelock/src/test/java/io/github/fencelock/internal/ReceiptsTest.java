@@ -20,10 +20,10 @@ class ReceiptsTest {
     void aHolderKeepsTheLastCommitOfEachPrefix() {
         TokenHolder holder = new Holder("prefixes", 1);
 
-        Receipts.keep(holder, "a:1", true);
-        Receipts.keep(holder, "a:2", true);
-        Receipts.keep(holder, "a:3", false);
-        Receipts.keep(holder, "b:1", false);
+        Receipts.keepCommitted(holder, "a:1");
+        Receipts.keepCommitted(holder, "a:2");
+        Receipts.keepPass(holder, "a:3");
+        Receipts.keepPass(holder, "b:1");
 
         assertThat(Receipts.of(holder).split(" ")).containsExactlyInAnyOrder("committed-a:2", "b:");
         assertThat(Receipts.of(new Holder("prefixes", 2)))
@@ -34,10 +34,10 @@ class ReceiptsTest {
     @Test
     void onlyTheHoldersThatWereIdleLongestAreForgotten() {
         TokenHolder active = new Holder("active", 1);
-        Receipts.keep(active, "a:1", true);
+        Receipts.keepCommitted(active, "a:1");
 
         for (int token = 1; token <= 100_001; token++) {
-            Receipts.keep(new Holder("idle", token), "a:1", true);
+            Receipts.keepCommitted(new Holder("idle", token), "a:1");
             if (token == 50_000) {
                 Receipts.of(active);
             }

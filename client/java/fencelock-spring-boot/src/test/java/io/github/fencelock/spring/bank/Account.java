@@ -14,6 +14,12 @@ public class Account {
 
     private int balance;
 
+    protected Account() {}
+
+    public Account(long id) {
+        this.id = id;
+    }
+
     public int getBalance() {
         return balance;
     }
