@@ -53,11 +53,29 @@ func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
 		return nil
 	case !mayNotInstall(err):
 		return fmt.Errorf("install the fence: %w", err)
-	case f.isInstalled(ctx, db, grants):
+	}
+
+	var version int
+	known := db.QueryRowContext(ctx, f.localize(versionQueries[f.config.Dialect])).Scan(&version) == nil
+	switch {
+	case known && version > schemaVersion:
+		return fmt.Errorf("install the fence: fencelock FL007: its owner has installed version %d, which is newer than this program's %d; "+
+			"upgrade this program", version, schemaVersion)
+	case known && version < schemaVersion:
+		return fmt.Errorf("install the fence: fencelock FL007: version %d is installed, and this program needs %d; "+
+			`the fence's owner has to upgrade it, with Fence.Install or "fencelock sql": %w`, version, schemaVersion, err)
+	case known && f.isGranted(ctx, db, grants):
 		return nil
 	}
 	return fmt.Errorf("install the fence: %w; the owner of the fence or of the database has to install this version, "+
 		"and grant it to this user", err)
+}
+
+// versionQueries return the version of a complete installation. SQLite has no users that may not install.
+var versionQueries = map[Dialect]string{
+	PostgreSQL: `SELECT version FROM fencelock.installation`,
+	MySQL: `SELECT version FROM fencelock_installation, information_schema.routines
+WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, // that procedure is created last
 }
 
 // mayNotInstall reports whether an installation failed for lack of privileges, without changing anything.
@@ -66,16 +84,14 @@ func mayNotInstall(err error) bool {
 	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
 }
 
-// isInstalled reports whether this version is installed, for the current user and with grants. If it cannot tell, it reports false.
-func (f *Fence) isInstalled(ctx context.Context, db DB, grants []Grant) bool {
+// isGranted reports whether the installation has named the current user and grants. If it cannot tell, it reports false.
+func (f *Fence) isGranted(ctx context.Context, db DB, grants []Grant) bool {
+	if f.config.Dialect != PostgreSQL {
+		return true
+	}
 	holds := func(query string, args ...any) bool {
 		var result bool
 		return db.QueryRowContext(ctx, f.localize(query), args...).Scan(&result) == nil && result
-	}
-
-	if f.config.Dialect == MySQL { // fencelock_prune is created last
-		return holds(`SELECT version = ? FROM fencelock_installation, information_schema.routines
-WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, schemaVersion)
 	}
 
 	for _, grant := range grants {
@@ -83,7 +99,7 @@ WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, schemaV
 			return false
 		}
 	}
-	return holds(`SELECT version = $1 AND fencelock.is_holder() FROM fencelock.installation`, schemaVersion)
+	return holds(`SELECT fencelock.is_holder()`)
 }
 
 // InstallSQL returns the statements that [Fence.Install] runs, without final semicolons, for

@@ -27,6 +27,14 @@ func newFence(t testing.TB, cfg sqlfence.Config) *sqlfence.Fence {
 	return f
 }
 
+// wantMessage checks that err says something, such as what to run.
+func wantMessage(t testing.TB, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want an error with %q", err, text)
+	}
+}
+
 // Two migrations run the schema at once, each in a transaction.
 func TestOverlappingInstallations(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
@@ -137,10 +145,9 @@ func TestOnlyNamedRolesGetRights(t *testing.T) {
 			rights := db.value(t, `
 				SELECT string_agg(name, ', ') FROM (
 					SELECT relname::text FROM pg_class WHERE relkind = 'r' AND oid::regclass::text LIKE 'fencelock%'
-						AND (has_table_privilege('anonymous', oid, 'INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')
-							OR has_table_privilege('anonymous', oid, 'SELECT') AND relname NOT LIKE '%protected')
+						AND has_table_privilege('anonymous', oid, 'SELECT, INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')
 					UNION SELECT proname FROM pg_proc WHERE pronamespace = '`+schema+`'::regnamespace
-						AND proname !~ 'is_(key|hidden|missing|missing_for_owner)$'
+						AND proname !~ '(is_key|is_hidden|free_columns)$'
 						AND has_function_privilege('anonymous', oid, 'EXECUTE')
 					UNION SELECT nspname FROM pg_namespace WHERE nspname = 'fencelock'
 						AND has_schema_privilege('anonymous', oid, 'USAGE, CREATE')
@@ -210,7 +217,9 @@ func TestInstallAsAHolder(t *testing.T) {
 		}
 
 		db.exec(t, "UPDATE "+db.table("installation")+" SET version = version + 1")
-		wantFailure("another version", f.Install(t.Context(), app))
+		wantMessage(t, f.Install(t.Context(), app), "upgrade this program")
+		db.exec(t, "UPDATE "+db.table("installation")+" SET version = 1")
+		wantMessage(t, f.Install(t.Context(), app), "owner has to upgrade it")
 	})
 }
 

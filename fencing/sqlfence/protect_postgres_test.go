@@ -164,6 +164,20 @@ func TestFreeWritesCallNoFunctionForEachRow(t *testing.T) {
 	}
 }
 
+func TestUpdateOfFreeColumnsCallsNoFunctionForEachRow(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts, "INSERT INTO accounts SELECT generate_series(1, 100), 100")
+	b.exec(t, "ALTER TABLE accounts ADD visits INT, ALTER balance TYPE BIGINT")
+
+	tx := b.begin(t, sql.LevelDefault)
+	b.wantAdmitted(execAll("SET LOCAL track_functions = 'all'", "UPDATE accounts SET note = 'a', visits = 1, balance = balance")(tx))
+	var calls int
+	b.wantAdmitted(tx.QueryRow("SELECT sum(calls) FROM pg_stat_xact_user_functions").Scan(&calls))
+	if calls > 3 {
+		t.Errorf("got %d calls, want only the three in the triggers' conditions", calls)
+	}
+	wantRefusal(t, execAll("UPDATE accounts SET note = 'b', balance = NULL")(tx), "needs the lock")
+}
+
 // Not even a prepared statement remembers the old key.
 func TestInsertsFollowAChangeOfThePrimaryKey(t *testing.T) {
 	b := newBank(t, sqlfence.PostgreSQL)

@@ -18,9 +18,9 @@ func sqliteProtection(p Protection) ([]string, error) {
 	statements := []string{
 		"SELECT 1 FROM fencelock_protected, (" + p.selectColumns(SQLite) + ")", // SQLite does not check the names in a trigger
 		"SAVEPOINT fencelock_protect",
-		fmt.Sprintf(sqliteRegister, p.Table, p.Column),
 	}
-	statements = append(statements, sqliteDropTriggers(p.Table)...)
+	statements = append(statements, sqliteUnprotection(p.Table)...)
+	statements = append(statements, fmt.Sprintf(sqliteRegister, p.Table, p.Column))
 
 	lock := p.Guard // before version 3.47, the text of an error cannot depend on the row
 	if p.Column != "" {
@@ -52,14 +52,19 @@ func sqliteProtection(p Protection) ([]string, error) {
 
 // sqliteRegister is a format string that takes a table and the column that has the name of its lock.
 const sqliteRegister = `INSERT INTO fencelock_protected
-SELECT '%[1]s', count(*) = 1 AND max(name) = '%[2]s' COLLATE NOCASE FROM pragma_table_info('%[1]s') WHERE pk
-ON CONFLICT (name) DO UPDATE SET by_key = excluded.by_key`
+SELECT '%[1]s', count(*) = 1 AND max(name) = '%[2]s' COLLATE NOCASE FROM pragma_table_info('%[1]s') WHERE pk`
 
 // sqliteTrigger checks whether the fence is entered. SQLite has one writer at a time, and fencelock_leave
 // comes before the commit, so a writer that finds the fence entered must have entered it itself.
+//
+// A restored schema has the triggers, but no rows. Its data can be loaded until the fence has its own row, because
+// until then there is no holder.
 const sqliteTrigger = `CREATE TRIGGER @trigger AFTER @event ON @table
+WHEN '@event' <> 'INSERT' OR EXISTS (SELECT 1 FROM fencelock_installation)
 BEGIN
     INSERT INTO fencelock_probe VALUES (0);
+    SELECT RAISE(ABORT, 'fencelock FL007: the fence has no record of @name, as after a restore. Run fencelock sql sqlite --protect again.')
+    WHERE NOT EXISTS (SELECT 1 FROM fencelock_protected WHERE name = '@name');
     SELECT RAISE(ABORT, 'fencelock: @event of @name is refused: it needs the lock @lock, ` + inABlock + `@hint')
     WHERE (@needed)
     AND (@unfenced);
@@ -67,13 +72,12 @@ END`
 
 // sqliteRetire is a format string that takes the trigger, the table, the condition that an insert has no lock, and the
 // lock's name. The new stem retires the token at the fence. The new counts spoil the receipts of passes
-// that were rolled back, whether or not the lock has a row.
+// that were rolled back, whether or not the lock has a row; see fencelock_add_inserted.
 const sqliteRetire = `CREATE TRIGGER %s AFTER INSERT ON %s
 WHEN %s
 BEGIN
     UPDATE fencelock_fence SET stem = 'retired', passes = passes + 1 WHERE guard = %[4]s;
-    INSERT INTO fencelock_inserted SELECT substr(%[4]s, -2), 1 WHERE %[4]s IS NOT NULL
-    ON CONFLICT (ending) DO UPDATE SET inserts = inserts + 1;
+    INSERT INTO fencelock_inserted SELECT substr(%[4]s, -2), 1 WHERE %[4]s IS NOT NULL;
 END`
 
 // sqliteWatch returns the trigger that refuses to pass the fence of a table's lock if the table exists, but has none of
@@ -126,14 +130,9 @@ func sqliteLock(p Protection, row string) string {
 
 // sqliteUnprotection returns the statements that remove a table's protection.
 func sqliteUnprotection(table string) []string {
-	return append(sqliteDropTriggers(table), "DELETE FROM fencelock_protected WHERE name = '"+table+"'")
-}
-
-// sqliteDropTriggers returns the statements that drop all the triggers that sqliteProtection can create.
-func sqliteDropTriggers(table string) []string {
 	var statements []string
 	for _, purpose := range []string{"watch", "retire", "insert", "update", "delete"} {
 		statements = append(statements, "DROP TRIGGER IF EXISTS "+SQLite.quote(triggerName(table, purpose)))
 	}
-	return statements
+	return append(statements, "DELETE FROM fencelock_protected WHERE name = '"+table+"'")
 }

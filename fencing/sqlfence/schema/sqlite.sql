@@ -2,7 +2,8 @@
 -- This table has one row. Without it, the fence refuses everybody.
 CREATE TABLE IF NOT EXISTS fencelock_installation (
     id INTEGER PRIMARY KEY CHECK (id = 1),
-    version INTEGER NOT NULL CONSTRAINT "fencelock FL007: a newer version of the fence is installed" CHECK (version > 0),
+    version INTEGER NOT NULL
+        CONSTRAINT "fencelock FL007: a newer version of the fence is installed. Upgrade this program." CHECK (version > 0),
     issuer TEXT NOT NULL -- how this database's receipts begin
 );
 
@@ -38,6 +39,23 @@ CREATE TABLE IF NOT EXISTS fencelock_inserted (
     ending TEXT NOT NULL PRIMARY KEY,
     inserts INTEGER NOT NULL
 ) WITHOUT ROWID;
+
+-- These three triggers let a dump of the data be loaded where the fence has been installed, and has rows of its own.
+CREATE TRIGGER IF NOT EXISTS fencelock_keep_installed BEFORE INSERT ON fencelock_installation
+BEGIN
+    SELECT RAISE(IGNORE) FROM fencelock_installation WHERE version = NEW.version;
+END;
+
+CREATE TRIGGER IF NOT EXISTS fencelock_keep_protected BEFORE INSERT ON fencelock_protected
+BEGIN
+    SELECT RAISE(IGNORE) FROM fencelock_protected WHERE name = NEW.name;
+END;
+
+CREATE TRIGGER IF NOT EXISTS fencelock_add_inserted BEFORE INSERT ON fencelock_inserted
+BEGIN
+    UPDATE fencelock_inserted SET inserts = inserts + NEW.inserts WHERE ending = NEW.ending;
+    SELECT RAISE(IGNORE) FROM fencelock_inserted WHERE ending = NEW.ending;
+END;
 
 -- An insert into this table adds no row, and fails unless recursive_triggers is on. Protected tables need that setting,
 -- because REPLACE otherwise deletes rows without running their triggers.
@@ -88,6 +106,13 @@ BEGIN
 
     SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install its newest version.')
     WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version <= 2);
+
+    -- Each protected table has a trigger on the table of fences that notices if its own are gone. A dump of tables has neither kind.
+    SELECT RAISE(ABORT, 'fencelock FL007: a table in fencelock_protected has lost its triggers. Run fencelock sql sqlite --protect again.')
+    WHERE CASE WHEN (SELECT count(*) FROM fencelock_protected) >
+        (SELECT count(*) FROM sqlite_master WHERE tbl_name = 'fencelock_fence' AND name GLOB 'fencelock_*_watch')
+    THEN EXISTS (SELECT 1 FROM fencelock_protected WHERE name IN (SELECT name FROM sqlite_master WHERE type = 'table')
+        AND name NOT IN (SELECT tbl_name FROM sqlite_master WHERE type = 'trigger' AND name GLOB 'fencelock_*')) END;
 
     SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. If every holder is refused, see docs/guides/sql.md.')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);

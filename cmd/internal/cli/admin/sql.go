@@ -181,10 +181,17 @@ func checkInUse(ctx context.Context, c *app.Client, prefix string) error {
 }
 
 // Table writes a script for the database's shell. For MySQL and MariaDB it changes the delimiter, because their shells
-// would end a procedure at its first semicolon.
+// would end a procedure at its first semicolon. For SQLite it makes the script one change,
+// because that shell has no flag like psql's -1.
 func (s script) Table(w io.Writer) {
 	end := ";"
-	if s.Dialect == sqlfence.MySQL {
+	switch s.Dialect {
+	case sqlfence.SQLite:
+		// Unlike BEGIN IMMEDIATE, a savepoint also works inside a migration's transaction. It has to write first,
+		// because a transaction that has read cannot wait for the write lock.
+		fmt.Fprint(w, "SAVEPOINT fencelock;\nCREATE TABLE fencelock_writing (x);\nDROP TABLE fencelock_writing;\n\n")
+		defer fmt.Fprint(w, "\nRELEASE fencelock;\n")
+	case sqlfence.MySQL:
 		end = "$$"
 		fmt.Fprint(w, "DELIMITER $$\n\n")
 		defer fmt.Fprint(w, "\nDELIMITER ;\n")

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -77,6 +78,23 @@ func TestSQLFreesInsertsAndUnprotects(t *testing.T) {
 	c.Run("sql", "sqlite", "--unprotect", "a", "--protect", "a", "--guard", "a").Want(t, app.ExitUsage, "--unprotect")
 	c.Run("sql", "sqlite", "--unprotect", "a", "--prune", "a/").Want(t, app.ExitUsage, "--unprotect")
 	c.Run("sql", "sqlite", "--unprotect", "").Want(t, app.ExitUsage, "--unprotect")
+}
+
+// The shell with -bail stops at the first error, and closes the file.
+func TestFailedScriptLeavesNothingInSQLite(t *testing.T) {
+	printed := clitest.At(clitest.DeadEndpoint).Run("sql", "sqlite", "--protect", "misspelled", "--guard", "a").Want(t, app.ExitOK).Stdout
+	db := require.Must(sql.Open("sqlite", filepath.Join(t.TempDir(), "data.db")))(t)
+	defer db.Close()
+	db.SetMaxIdleConns(0)
+	if _, err := db.Exec(printed); err == nil {
+		t.Fatal("a table that does not exist has been protected")
+	}
+
+	var objects int
+	require.NoError(t, db.QueryRow("SELECT count(*) FROM sqlite_master").Scan(&objects))
+	if objects != 0 {
+		t.Errorf("the script has left %d objects, want none", objects)
+	}
 }
 
 func TestSQLGrantsBypassOnlyWhereAsked(t *testing.T) {
