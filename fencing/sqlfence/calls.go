@@ -143,8 +143,8 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 	return fmt.Errorf("pass the fence of %q: %w", seq.Lock, suggestInstall(err))
 }
 
-var errCrossed = fmt.Errorf("%w: another holder, a bypass or an insert without the lock may have written since an earlier "+
-	"transaction of this holder; take the lock again and redo the work from a fresh read", fencing.ErrStale)
+var errCrossed = fmt.Errorf("%w: another holder, a bypass, TRUNCATE or an insert without the lock may have written since an "+
+	"earlier transaction of this holder; take the lock again and redo the work from a fresh read", fencing.ErrStale)
 
 var errLost = fmt.Errorf("%w: a committed transaction of this holder is gone, as after a failover or a restore; "+
 	"take the lock again, and check the data", fencing.ErrFenceLost)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,13 +38,17 @@ func (format dumpFormat) copy(from, to *bank, flags ...string) {
 	to.Helper()
 	bin := filepath.Dir(servers.Psql(to))
 	dump := runTool(to.T, nil, filepath.Join(bin, "pg_dump"), append(flags, "--format", string(format), from.dsn)...)
+	clean := slices.Contains(flags, "--clean")
+	if clean && to.database.value(to, "SELECT to_regclass('accounts_all') IS NOT NULL") == "true" {
+		to.exec(to, "DROP TABLE accounts") // with or without a fence, --clean fails to drop a partition's primary key
+	}
 	if format == "plain" {
 		runTool(to.T, dump, servers.Psql(to), "-X", "-1", "-v", "ON_ERROR_STOP=1", to.dsn)
 		return
 	}
 
 	args := []string{"--single-transaction", "--dbname", to.dsn}
-	if len(flags) > 0 && flags[0] == "--clean" {
+	if clean {
 		args = append(args, "--clean", "--if-exists")
 	}
 	runTool(to.T, dump, filepath.Join(bin, "pg_restore"), args...)
@@ -174,8 +179,8 @@ func TestRestoresOfPostgreSQL(t *testing.T) {
 
 // The fence's owner looks for the row on the holder's behalf, and has to find the restored table too.
 func TestRestoredTableWithRowLevelSecurity(t *testing.T) {
-	b := newKeyedBank(t, keyedAccounts, "ALTER TABLE accounts ENABLE ROW LEVEL SECURITY", "CREATE POLICY everybody ON accounts USING (true)",
-		"GRANT ALL ON accounts TO PUBLIC")
+	b := newKeyedBank(t, keyedAccounts, "ALTER TABLE accounts ENABLE ROW LEVEL SECURITY",
+		"CREATE POLICY everybody ON accounts USING (true)", "GRANT ALL ON accounts TO PUBLIC")
 	holder := &bank{t, b.createRole(t, "subtenant", ""), b.fence}
 	require.NoError(t, b.fence.Install(t.Context(), b, sqlfence.Grant{Role: "subtenant"}))
 

@@ -62,12 +62,14 @@ func TestTruncateOfOnePartition(t *testing.T) {
 	b.wantAdmitted(b.do(token, findAccount))
 	b.exec(t, "VACUUM FULL early", "CREATE TABLE empty PARTITION OF accounts FOR VALUES FROM (100) TO (200)")
 	b.wantAdmitted(b.do(token, debit))
+	b.protect(balances())
+	b.wantAdmitted(b.do(token, debit))
 
 	b.exec(t, "DROP TABLE early", "CREATE TABLE middle PARTITION OF accounts DEFAULT PARTITION BY RANGE (id)",
 		"CREATE TABLE late PARTITION OF middle DEFAULT")
 	b.wantReloadKept("TRUNCATE late", openAccount)
+	b.wantReloadKept("TRUNCATE late", openAccount, "SELECT fencelock.protect('accounts', 'accounts/', 'id', '{balance}')")
 
-	b.protect(balances())
 	require.NoError(t, b.fence.Unprotect(t.Context(), b, "accounts"))
 	if got := b.database.value(t, "SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'fencelock%'"); got != "0" {
 		t.Errorf("got %s triggers after Unprotect, want none", got)

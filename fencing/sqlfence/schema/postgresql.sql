@@ -265,8 +265,10 @@ END $$;
 -- the table. So again the holder does the work: each reload has a number, and a pass fails if it finds one that is new to its token.
 --
 -- truncations returns the numbers for TRUNCATE, which are the IDs of its transactions. A partition that is newer than the protection
--- has no trigger to record that. There, the number is that of its new file, negated, so VACUUM FULL counts too.
-CREATE OR REPLACE FUNCTION fencelock.truncations(root regclass) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
+-- has no trigger to record that. There, the number is that of its new file, negated, so VACUUM FULL counts too. A trigger that is
+-- added later keeps that file's number as its argument.
+CREATE OR REPLACE FUNCTION fencelock.truncations(root regclass) RETURNS bigint[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_relation_filenode(root) IS NOT NULL THEN -- it is not partitioned
         RETURN ARRAY(SELECT xact::text::bigint FROM fencelock.truncated WHERE target = root ORDER BY 1);
@@ -279,8 +281,9 @@ BEGIN
         )
         SELECT xact::text::bigint FROM tree JOIN fencelock.truncated ON target = part
         UNION
-        SELECT -file::bigint FROM tree
-        WHERE file <> part AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_truncate')
+        SELECT -last_file FROM tree, coalesce((SELECT substring(encode(tgargs, 'escape') FROM '^[0-9]+')::bigint
+            FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_truncate' AND file <> part), file::bigint) AS last_file
+        WHERE last_file <> part::bigint
         ORDER BY 1);
 END $$;
 
@@ -858,8 +861,8 @@ BEGIN
             AND NOT EXISTS (
                 SELECT FROM pg_trigger WHERE tgrelid = pg_class.oid AND tgname = 'fencelock_truncate' AND tgenabled IN ('O', 'A'))
     LOOP
-        EXECUTE format('CREATE OR REPLACE TRIGGER fencelock_truncate AFTER TRUNCATE ON %s EXECUTE FUNCTION fencelock.record_truncation()',
-            part);
+        EXECUTE format('CREATE OR REPLACE TRIGGER fencelock_truncate AFTER TRUNCATE ON %s '
+            'EXECUTE FUNCTION fencelock.record_truncation(%s)', part, quote_literal(pg_relation_filenode(part)));
     END LOOP;
     PERFORM fencelock.track(target, NULL);
 END $$;
