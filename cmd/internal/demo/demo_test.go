@@ -16,6 +16,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/fencelock/fencelock/internal/test/link"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
@@ -31,8 +32,8 @@ func TestMain(m *testing.M) {
 	}
 
 	program = filepath.Join(dir, "fencelock")
-	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", program, "../../fencelock").CombinedOutput(); err != nil {
-		panic(fmt.Sprintf("build fencelock: %v\n%s", err, out))
+	if err := link.Fencelock(program); err != nil {
+		panic(err)
 	}
 
 	code := m.Run()

@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/link"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -50,13 +51,7 @@ func build() (folder string, err error) {
 	if folder, err = os.MkdirTemp("", "fencelock"); err != nil {
 		return "", err
 	}
-
-	args := append([]string{"build", "-ldflags=-s", "-o", filepath.Join(folder, "fencelock")}, buildFlags()...)
-	out, err := exec.Command("go", append(args, "../../fencelock")...).CombinedOutput()
-	if err != nil {
-		return folder, fmt.Errorf("go build: %w\n%s", err, out)
-	}
-	return folder, nil
+	return folder, link.Fencelock(filepath.Join(folder, "fencelock"), buildFlags()...)
 }
 
 // ttl leaves more than a second for a pause of the machine: between SIGTERM and SIGKILL,

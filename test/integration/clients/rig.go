@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fencelock/fencelock/internal/test/link"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
@@ -47,9 +47,8 @@ func startRig() (*rig, error) {
 
 	var group errgroup.Group
 	group.Go(func() (err error) {
-		build := exec.Command("go", "build", "-o", r.binary, "github.com/fencelock/fencelock/cmd/fencelock")
-		if out, err := build.CombinedOutput(); err != nil {
-			return fmt.Errorf("build fencelock: %w\n%s", err, out)
+		if err := link.Fencelock(r.binary); err != nil {
+			return err
 		}
 		r.cluster, err = r.startCluster(clusterConfig{Members: 3})
 		return err

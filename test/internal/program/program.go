@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/internal/test/link"
 )
 
 // Timeout bounds a wait for a process. It is long, because members start slowly on a busy machine.
@@ -36,9 +38,8 @@ func buildAndRun(m *testing.M) (code int, err error) {
 	defer os.RemoveAll(dir)
 
 	path = filepath.Join(dir, "fencelock")
-	build := exec.Command("go", "build", "-ldflags=-s", "-o", path, "github.com/fencelock/fencelock/cmd/fencelock")
-	if out, err := build.CombinedOutput(); err != nil {
-		return 1, fmt.Errorf("build: %w: %s", err, out)
+	if err := link.Fencelock(path); err != nil {
+		return 1, err
 	}
 
 	return m.Run(), nil
