@@ -3,7 +3,10 @@
 package main
 
 import (
+	"io/fs"
+	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"testing"
 
@@ -18,7 +21,21 @@ var python = tree.Python()
 func TestPython(t *testing.T) {
 	t.Parallel()
 	needPython(t)
-	runIn(t, pythonDir, sharedRig(t).variables(), python, "-m", "pytest", "-p", "no:cacheprovider")
+
+	// pytest runs one test at a time, and most of them wait. So several processes share the files.
+	var shares [3][]string
+	for i, file := range require.Must(fs.Glob(os.DirFS(pythonDir), "tests/test_*.py"))(t) {
+		shares[i%len(shares)] = append(shares[i%len(shares)], file)
+	}
+
+	var wg sync.WaitGroup
+	for i, files := range shares {
+		args := append([]string{"-m", "pytest", "-p", "no:cacheprovider"}, files...)
+		wg.Go(func() {
+			t.Run(strconv.Itoa(i), func(t *testing.T) { runIn(t, pythonDir, sharedRig(t).variables(), python, args...) })
+		})
+	}
+	wg.Wait()
 }
 
 // wheel records the result of installing the Python client, which happens only once.
