@@ -1,7 +1,7 @@
 # CONTRIBUTING.md explains the checks and the sets of tests.
 
 .PHONY: help build demo dist clean fmt check vulncheck
-.PHONY: test test-all test-long test-system test-race test-release test-unpinned fuzz sim chaos soak mutants
+.PHONY: test test-all test-long test-system test-race test-models test-release test-unpinned fuzz sim chaos soak mutants
 
 # Tests have deadlines, so two sets must not compete for the processors.
 .NOTPARALLEL:
@@ -39,16 +39,19 @@ vulncheck: ## known vulnerabilities in the binaries in dist/
 test: ## go test ./... with a summary: real members and databases
 	@test/run.sh quick
 
-test-all: test test-long test-system test-race ## test, test-long, test-system and test-race
+test-all: test test-long test-system test-race test-models ## test, and the next four
 
 test-long: ## stress, costs, long waits and whole matrices
 	@test/run.sh long
 
-test-system: ## other languages, the simulator, containers; needs root
+test-system: ## other languages, the examples, containers; needs root
 	@test/run.sh system
 
 test-race: ## the libraries under the race detector, with MySQL
 	@test/run.sh race
+
+test-models: ## the simulator, and the models of the protocol
+	@test/run.sh models
 
 test-release: ## chaos, an upgrade, Kubernetes, S3 and more; needs root
 	@test/run.sh release

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs one set of tests:
 #
-#	run.sh quick|long|system|race|release|unpinned
+#	run.sh quick|long|system|race|models|release|unpinned
 #	run.sh fuzz DURATION
 #
 # The build tag of a test's file says which set it belongs to; see CONTRIBUTING.md. A tag only adds files, so
@@ -95,10 +95,9 @@ run_system() {
 			compile "$module" "${chosen[@]}"
 		fi
 	done
-	CGO_ENABLED=0 compile . ./cmd/fencelock            # for the image
-	go run ./test/faults/sim -gate -seeds 1 >/dev/null # compiles the simulator
+	CGO_ENABLED=0 compile . ./cmd/fencelock # for the image
 
-	files=$(test_files . ./... | grep -Ev '/test/(faults/sim|release/deploy)/[^/]*$')
+	files=$(test_files . ./... | grep -Ev '/test/(faults/(protocol|sim)|release/deploy)/[^/]*$')
 	select_tests system "$files"
 	compile . "${chosen[@]}"
 	go_test . -p 3 -run "$names" "${chosen[@]}"
@@ -107,10 +106,7 @@ run_system() {
 	# it. So the dozens of busy threads in the clients' tests would starve their members.
 	go_test . ./test/release/deploy
 
-	# The simulator takes every processor, but has no deadlines. So it runs at a low priority beside the other modules,
-	# whose tests mostly wait. Each job passes its own copy of $status on as its exit code.
-	(go_test . -exec nice ./test/faults/sim; exit $status) &
-	jobs+=($!)
+	# The other modules' tests mostly wait. Each job passes its own copy of $status on as its exit code.
 	for module in $(test/modules.sh); do
 		files=$(test_files "$module" ./...)
 		if select_tests "" "$files"; then
@@ -133,6 +129,13 @@ run_race() {
 
 	compile . -race "${libraries[@]}"
 	go_test . -race -p 3 -parallel 4 "${libraries[@]}"
+}
+
+# These tests take every processor, but have no deadlines. So they can run at a low priority beside any other set.
+run_models() {
+	test/setup.sh --all "make test-models takes five minutes once compiled"
+	tags=system
+	go_test . -p 1 -timeout 1h ./test/faults/protocol ./test/faults/sim
 }
 
 run_release() {
@@ -185,7 +188,7 @@ run_fuzz() {
 }
 
 if ! declare -F "run_${1:-}" >/dev/null || [[ $1 != fuzz && $# -gt 1 ]]; then
-	echo "usage: test/run.sh quick|long|system|race|release|unpinned, or test/run.sh fuzz DURATION" >&2
+	echo "usage: test/run.sh quick|long|system|race|models|release|unpinned, or test/run.sh fuzz DURATION" >&2
 	exit 2
 fi
 "run_$1" "${@:2}"

@@ -17,7 +17,7 @@ needs=(
 	"/usr/lib/postgresql/*/bin/postgres:postgresql:fences in PostgreSQL"
 	"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
 	"/usr/sbin/mariadbd:mariadb-server-core:fences in MariaDB"
-	"mariadb:mariadb-client-core:the installation in MariaDB"
+	"mariadb-dump:mariadb-client:the installation in MariaDB, and its dumps"
 	"redis-server:redis-server:fences in Redis"
 	"curl:curl:the commands in the manual"
 )
@@ -174,9 +174,14 @@ for program in ${missing_programs[@]+"${missing_programs[@]}"}; do
 		lacking=1
 	fi
 done
+installers=()
 for script in ${libraries[@]+"${libraries[@]}"}; do
-	if ! "$(dirname "$0")/../$script"; then
-		echo "setup: $script failed, and so will the tests of that client. They need Python 3.15 and Node.js 26." >&2
+	"$(dirname "$0")/../$script" &
+	installers+=("$!:$script")
+done
+for installer in ${installers[@]+"${installers[@]}"}; do
+	if ! wait "${installer%%:*}"; then
+		echo "setup: ${installer#*:} failed, and so will the tests of that client. They need Python 3.15 and Node.js 26." >&2
 		lacking=1
 	fi
 done

@@ -60,7 +60,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-long, test-system, test-race]
+        target: [test-long, test-system, test-race, test-models]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # .ci/run expects to be root on Debian. Its tests start a Docker engine, and create network namespaces and loop devices.
