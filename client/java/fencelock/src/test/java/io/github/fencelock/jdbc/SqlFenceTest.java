@@ -830,7 +830,11 @@ class SqlFenceTest {
                 SqlFence unpooled = SqlFence.of(Database.sourceOf(connection, "close", () -> {}));
 
                 long before = statementsSent(connection);
-                unpooled.transaction(holder(1), this::deposit);
+                unpooled.transaction(holder(1), lent -> {
+                    try (var update = lent.prepareStatement("UPDATE accounts SET balance = 0 WHERE id = " + id)) {
+                        return update.executeUpdate();
+                    }
+                });
                 assertThat(statementsSent(connection) - before - 1).isEqualTo(want);
             }
         }
