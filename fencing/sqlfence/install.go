@@ -79,9 +79,9 @@ WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, // that
 }
 
 // mayNotInstall reports whether an installation failed for lack of privileges, without changing anything.
-// MariaDB and MySQL cannot roll an installation back, so for them only a refusal of the first statement counts.
+// MariaDB and MySQL cannot roll an installation back, so for them only the refusals of its first steps count.
 func mayNotInstall(err error) bool {
-	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
+	return hasState(err, "42501") || deniedInMySQL.MatchString(err.Error())
 }
 
 // isGranted reports whether the installation has named the current user and grants. If it cannot tell, it reports false.

@@ -99,6 +99,9 @@ func inOwnMode(statements []string) []string {
 // withoutRole begins the message of needsOwnPrivileges.
 const withoutRole = "fencelock: triggers run without your role"
 
+// deniedInMySQL matches the errors of an installation that has not yet changed anything that a holder uses.
+var deniedInMySQL = regexp.MustCompile(`(CREATE|ALTER) command denied|` + withoutRole)
+
 // needsOwnPrivileges is a format string that takes the name of a table and procedure that do not exist. It fails if what the user
 // creates would lack privileges when it runs: it then has no roles in MariaDB, and only the default ones in MySQL.
 //
@@ -111,6 +114,11 @@ const needsOwnPrivileges = `/*!80000 SET sql_mode = IF(@@activate_all_roles_on_l
     DECLARE restore_role TEXT DEFAULT CONCAT('SET ROLE ` + "`', REPLACE(CURRENT_ROLE(), '`', '``'), '`" + `');
     DECLARE CONTINUE HANDLER FOR 1146, 1305, 1419 BEGIN END;
     DECLARE EXIT HANDLER FOR SQLEXCEPTION
+    BEGIN
+        EXECUTE IMMEDIATE restore_role;
+        RESIGNAL;
+    END;
+    DECLARE EXIT HANDLER FOR 1044, 1142, 1370
     BEGIN
         EXECUTE IMMEDIATE restore_role;
         SIGNAL SQLSTATE '42000' SET MESSAGE_TEXT =

@@ -38,8 +38,9 @@ func TestNoTableEndsACommentInMySQL(t *testing.T) {
 	for _, table := range texts.All(3, "a", "/", "*", ".a") {
 		statements, _ := f.ProtectSQL(sqlfence.Protection{Table: table, Guard: guard}) // none if the name is refused
 		for _, statement := range statements {
-			if strings.HasPrefix(statement, "/*") && strings.Count(statement, "/*")+strings.Count(statement, "*/") != 2 {
-				t.Fatalf("%q: got %s, want a single comment", table, statement)
+			comments := strings.Count(statement, "/*!80000 ") + strings.Count(statement, "/*M! ")
+			if strings.HasPrefix(statement, "/*") && strings.Count(statement, "/*")+strings.Count(statement, "*/") != 2*comments {
+				t.Fatalf("%q: got %s, want at most one comment for each server", table, statement)
 			}
 		}
 	}

@@ -282,6 +282,7 @@ func TestMySQLLocksThatNameNoRow(t *testing.T) {
 		b.wantAdmitted(b.fence.Do(ctx, b, lock, execAll()))
 		b.exec(t, "TRUNCATE t0")
 	}
+	b.wantAdmitted(b.unfenced("INSERT INTO t3 VALUES (x'ff00fe80')")) // a row that names no lock
 }
 
 func TestMySQLFreeInserts(t *testing.T) {
@@ -297,4 +298,111 @@ func TestMySQLFreeInserts(t *testing.T) {
 	b.exec(t, insertAccount(44, 100))
 	b.wantAdmitted(errors.Join(h.commit(tx), h.run(h.upsert())))
 	h.wantBalance("10")
+}
+
+// InnoDB takes a transaction's snapshot at its first plain read, and a write is none.
+func TestMySQLWriteWithoutTheLockStartsNoSnapshot(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE loans (amount INT)")
+	b.wantAdmitted((&accountHolder{bank: b, id: 50, token: 33}).run())
+
+	for _, freeInserts := range []bool{false, true} {
+		p := balances()
+		p.FreeInserts, p.FreeDeletes = freeInserts, true
+		b.protect(p)
+		for _, write := range []string{insertAccount(50, 1), insertAccount(51, 1), "INSERT IGNORE INTO accounts (id) VALUES (42)",
+			insertAccount(42, 1) + " ON DUPLICATE KEY UPDATE note = 1", "REPLACE INTO accounts (id) VALUES (42)",
+			"UPDATE accounts SET note = 2", "DELETE FROM accounts"} {
+			tx := b.begin(t, sql.LevelRepeatableRead)
+			require.NoError(t, execAll(write)(tx))
+			b.exec(t, "INSERT INTO loans VALUES (100)")
+
+			var got string
+			require.NoError(t, errors.Join(tx.QueryRow("SELECT COALESCE(SUM(amount), 0) FROM loans").Scan(&got), tx.Rollback()))
+			if want := b.database.value(t, "SELECT SUM(amount) FROM loans"); got != want {
+				t.Errorf("after %s, with free inserts %t: got loans of %s, want %s", write, freeInserts, got, want)
+			}
+		}
+	}
+}
+
+// announce makes the holder's empty first pass, and commits it.
+func (h *accountHolder) announce() {
+	h.Helper()
+	var receipt string
+	tx := h.begin(h, h.level)
+	require.NoError(h, tx.QueryRow("CALL fencelock_announce("+h.lock()+")").Scan(&receipt))
+	require.NoError(h, tx.Commit())
+	h.receipts += " committed-" + receipt
+}
+
+func TestMySQLInsertAfterAnAnnouncement(t *testing.T) {
+	t.Parallel()
+	eachAccountHolder(t, func(h *accountHolder) {
+		h.announce()
+		h.exec(h, insertAccount(h.id, 100))
+		h.announce()
+		h.wantAdmitted(errors.Join(h.run(h.read()), h.run(h.upsert())))
+		wantCode(h, "an older holder", (&accountHolder{bank: h.bank, id: h.id, token: 32}).run(), "FL001")
+
+		// Once the holder has read, even in a transaction that it has rolled back, announcing again does not help.
+		for i, commits := range []bool{false, true} {
+			reader := &accountHolder{bank: h.bank, id: h.id + 1 + i, token: 33, level: h.level}
+			reader.announce()
+			tx, err := reader.open(reader.read())
+			require.NoError(h, err)
+			if commits {
+				require.NoError(h, reader.commit(tx))
+				reader.receipts = "" // as in another process
+			}
+			_ = tx.Rollback()
+			reader.announce()
+
+			h.exec(h, insertAccount(reader.id, 100))
+			wantCode(h, "the upsert", reader.run(reader.upsert()), "FL006")
+			reader.wantBalance("100")
+		}
+	})
+}
+
+func TestMySQLInsertAfterADrawnToken(t *testing.T) {
+	t.Parallel()
+	h := &accountHolder{bank: newMySQLBank(t), id: 44}
+	require.NoError(t, h.QueryRow("CALL fencelock_next_token('accounts/44')").Scan(&h.token))
+	h.exec(t, insertAccount(44, 100))
+	h.wantAdmitted(h.run(h.upsert()))
+}
+
+func TestMySQLLostAnnouncement(t *testing.T) {
+	t.Parallel()
+	h := &accountHolder{bank: newMySQLBank(t), id: 42, token: 33}
+	h.announce()
+	h.exec(t, "UPDATE fencelock_fence SET token = 32, passes = 7")
+	wantCode(t, "the fence of an older holder", h.run(), "FL008")
+	h.exec(t, "DELETE FROM fencelock_fence")
+	wantCode(t, "no fence", h.run(), "FL008")
+}
+
+// wantInsertNoticed checks that an insert into a table retires the first holder of a new lock, which has read and rolled back.
+func (b *bank) wantInsertNoticed(table string, id int) {
+	b.Helper()
+	h := &accountHolder{bank: b, id: id, token: 33}
+	tx, err := h.open()
+	require.NoError(b, errors.Join(err, tx.Rollback()))
+	b.exec(b, fmt.Sprintf("INSERT INTO %s (id) VALUES (%d)", table, id))
+	wantCode(b, "after an insert into "+table, h.run(), "FL006")
+	b.wantAdmitted((&accountHolder{bank: b, id: id, token: 34}).run())
+}
+
+func TestMySQLInsertIntoARenamedTable(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	long := strings.Repeat("t", 47) // its triggers are named after a digest
+	b.exec(t, "CREATE TABLE "+long+" (id INT PRIMARY KEY)")
+	b.protect(sqlfence.Protection{Table: long, Guard: "accounts/", Column: "id"})
+
+	b.exec(t, "RENAME TABLE accounts TO ledger, "+long+" TO short")
+	b.wantInsertNoticed("ledger", 44)
+	b.wantInsertNoticed("short", 45)
 }

@@ -3,7 +3,6 @@ package sqlfence_test
 // These tests cover what can get around triggers in MariaDB and MySQL: handlers, cascades, and copies of a table.
 
 import (
-	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -52,7 +51,7 @@ func TestMySQLRefusedWriteDoesNotStay(t *testing.T) {
 		writes := []string{debit, "UPDATE accounts SET id = 44 WHERE id = 42", "DELETE FROM accounts",
 			"REPLACE INTO accounts (id, balance) VALUES (42, 0)", insertAccount(42, 0) + " ON DUPLICATE KEY UPDATE balance = 0"}
 		if c.columns != "id INT PRIMARY KEY" || c.column == "" {
-			writes = append(writes, insertAccount(44, 1))
+			writes = append(writes, insertAccount(44, 1), insertAccount(44, 1)+" ON DUPLICATE KEY UPDATE balance = 0")
 		}
 		for _, write := range writes {
 			b.swallow(write)
@@ -80,30 +79,16 @@ func TestMySQLRefusedInsertOfAChildDoesNotStay(t *testing.T) {
 	b.protect(sqlfence.Protection{Table: "bookings", Guard: "accounts/", Column: "account", Only: []string{"id"}})
 
 	for _, write := range []string{"INSERT INTO bookings (account) VALUES (42)", "insert bookings SET id = 7, account = 44",
-		"REPLACE INTO bookings (account) SELECT id FROM accounts", "INSERT INTO bookings (note) VALUES ('😀')"} {
+		"REPLACE INTO bookings (account) SELECT id FROM accounts", "INSERT IGNORE INTO bookings (account) VALUES (42)",
+		"INSERT INTO bookings (account) VALUES (42) ON DUPLICATE KEY UPDATE note = 'b'",
+		"INSERT INTO bookings (account, note) VALUES (42, '" + strings.Repeat("a", 20_000) + "')"} {
 		b.swallow(write)
 		if got := b.database.value(t, "SELECT COUNT(*) FROM bookings"); got != "1" {
 			t.Fatalf("%s: got %s bookings, want 1", write, got)
 		}
 	}
-	for _, note := range []string{"'a'", "'😀'", "_binary'\xff\x00\xc3'", "'" + strings.Repeat("a", 70_000) + "'"} {
-		b.wantAdmitted(b.unfenced("INSERT INTO bookings (id, note) VALUES (1, "+note+") on duplicate key update note = 'b'",
-			"insert ignore INTO bookings VALUES (1, 44, "+note+")"))
-	}
+	wantRefusal(t, b.unfenced("INSERT IGNORE INTO bookings VALUES (1, 42, '')"), guard) // although it would add no row
 	b.wantAdmitted(b.do(33, "INSERT INTO bookings (account) VALUES (42)"))
-}
-
-// Under SERIALIZABLE, as with a binary log of statements, the reads of a trigger take locks.
-func TestMySQLHarmlessInsertLocksNoFence(t *testing.T) {
-	t.Parallel()
-	b := newMySQLBank(t)
-	b.exec(t, "CREATE TABLE bookings (id INT PRIMARY KEY, account INT)", "INSERT INTO bookings VALUES (1, 43)")
-	b.protect(sqlfence.Protection{Table: "bookings", Guard: "accounts/", Column: "account"})
-
-	tx := b.begin(t, sql.LevelSerializable)
-	require.NoError(t, execAll("INSERT IGNORE INTO bookings VALUES (1, 43)")(tx))
-	b.wantAdmitted(b.unfenced("SET innodb_lock_wait_timeout = 1", insertAccount(44, 1)))
-	require.NoError(t, tx.Commit())
 }
 
 func TestMySQLEarlyCheckAdmitsCorrectWrites(t *testing.T) {
@@ -113,22 +98,20 @@ func TestMySQLEarlyCheckAdmitsCorrectWrites(t *testing.T) {
 	p.Column = "lock_id"
 	b.recreate("id INT PRIMARY KEY, lock_id INT GENERATED ALWAYS AS (id) STORED")
 	b.protect(p)
-	b.wantAdmitted(b.unfenced("INSERT IGNORE INTO accounts (id) VALUES (42)", insertAccount(42, 0)+" ON DUPLICATE KEY UPDATE note = 1",
-		"UPDATE accounts SET note = id"))
+	b.wantAdmitted(b.unfenced("UPDATE accounts SET note = id"))
 
-	b.exec(t, "ALTER TABLE accounts ADD UNIQUE (note)")
-	b.wantAdmitted(b.unfenced("INSERT IGNORE INTO accounts (id, note) VALUES (44, 42)"))
+	for _, chosen := range []string{"DEFAULT 42", "DEFAULT (6 * 7)"} {
+		b.recreate("id INT " + chosen)
+		b.protect(balances())
+		b.wantAdmitted(b.do(33, "INSERT INTO accounts (balance) VALUES (0)"))
+	}
 
-	// The user's triggers choose the lock and undo a change. At first they run after ours, and then Protect moves ours to the end.
-	b.recreate("id INT")
-	b.protect(balances())
+	// The user's triggers choose the lock and undo a change. Protect moves ours behind them.
 	b.exec(t, "CREATE TRIGGER choose BEFORE INSERT ON accounts FOR EACH ROW SET NEW.id = 42",
 		"CREATE TRIGGER freeze BEFORE UPDATE ON accounts FOR EACH ROW SET NEW.balance = IF(NEW.balance < 0, OLD.balance, NEW.balance)")
-	for range 2 {
-		b.wantAdmitted(b.do(33, "INSERT INTO accounts (balance) VALUES (0)"))
-		b.wantAdmitted(b.unfenced("UPDATE accounts SET balance = -1"))
-		b.protect(balances())
-	}
+	b.protect(balances())
+	b.wantAdmitted(b.do(33, "INSERT INTO accounts (id, balance) VALUES (44, 0)"))
+	b.wantAdmitted(b.unfenced("UPDATE accounts SET balance = -1"))
 	b.swallow(debit)
 	if got, want := b.sum(), "200 of 4"; got != want {
 		t.Errorf("the accounts hold %s, want %s", got, want)
@@ -208,16 +191,21 @@ func TestMySQLNoticesACopyWithoutTriggers(t *testing.T) {
 	b.wantAdmitted(holder.do(33))
 }
 
-// In MariaDB, a connection remembers the tables whose triggers it has seen.
+// awaitRemembered passes the fence until the pool's only connection remembers the table's triggers, as it does in MariaDB.
+func (b *bank) awaitRemembered() {
+	b.Helper()
+	require.Eventually(b, time.Minute, 100*time.Millisecond, "the connection to remember the table", func() bool {
+		b.wantAdmitted(b.do(33))
+		return servers.WantMySQL() || b.database.value(b, "SELECT COALESCE(@fencelock_inspected, '')") != ""
+	})
+}
+
 func TestMySQLNoticesACopyOfAnOldTable(t *testing.T) {
 	t.Parallel()
 	b := newMySQLBank(t)
 	b.exec(t, "CREATE TABLE copy LIKE accounts")
 	b.SetMaxOpenConns(1)
-	require.Eventually(t, time.Minute, 100*time.Millisecond, "the connection to remember the table", func() bool {
-		b.wantAdmitted(b.do(33))
-		return servers.WantMySQL() || b.database.value(t, "SELECT COALESCE(@fencelock_inspected, '')") != ""
-	})
+	b.awaitRemembered()
 	b.wantAdmitted(b.do(33, debit))
 
 	b.exec(t, "RENAME TABLE accounts TO retired, copy TO accounts")
@@ -232,19 +220,18 @@ func TestMySQLProtectedTableIgnoresTheFencesOfOtherDatabases(t *testing.T) {
 	b.wantRefused("behind another fence", b.fence.Do(asHolder(t, 33), elsewhere.asRoot(t), guard, execAll(write)))
 }
 
-// Earlier releases, and people who follow their guide, know only three of the triggers.
-func TestMySQLOtherTriggersStandBack(t *testing.T) {
+// The triggers go by the key that Protect has found.
+func TestMySQLNoticesAnotherPrimaryKey(t *testing.T) {
 	t.Parallel()
 	b := newMySQLBank(t)
-	b.exec(t, "DROP TRIGGER fencelock_accounts_insert", "DROP TRIGGER fencelock_accounts_update", "DROP TRIGGER fencelock_accounts_delete")
+	b.SetMaxOpenConns(1)
+	b.awaitRemembered()
 
-	b.wantAdmitted(b.do(33, debit))
-	b.wantAdmitted(b.unfenced(debit, "DELETE FROM accounts", insertAccount(42, 100)))
-	b.wantAdmitted(b.do(33, debit))
-
-	b.exec(t, "ALTER TABLE accounts RENAME COLUMN id TO number, DROP COLUMN balance")
-	b.wantAdmitted(b.unfenced("INSERT INTO accounts VALUES (44, 1)", "UPDATE accounts SET note = 2", "DELETE FROM accounts"))
-	b.wantAdmitted(b.do(34))
+	b.exec(t, "ALTER TABLE accounts DROP PRIMARY KEY, ADD PRIMARY KEY (id, balance)")
+	wantCode(t, "after the change", b.do(33), "FL007")
+	b.protect(balances())
+	wantRefusal(t, b.unfenced(insertAccount(42, 1)), guard)
+	b.wantAdmitted(b.do(33, insertAccount(42, 1)))
 }
 
 // The trigger that reports inserts runs as the user who created it.

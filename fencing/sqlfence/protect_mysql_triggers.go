@@ -133,8 +133,10 @@ const mysqlCountMissing = `    UPDATE fencelock_fence SET missing = missing %+d 
 // if the column is the primary key. Inserts share their lock on the protection's row, so they do not wait for each other.
 //
 // A table that was restored by itself may have no such row, or no fence at all (error 1146). Only then is the catalog asked.
+// A binary key that is not UTF-8 names no lock (error 1300).
 const mysqlAdmitKeyed = `    BEGIN
         DECLARE CONTINUE HANDLER FOR 1146 SET is_keyed = NULL;
+        DECLARE CONTINUE HANDLER FOR 1300 SET lock_name = NULL;
         SELECT MAX(is_key) INTO is_keyed FROM %s LOCK IN SHARE MODE;
         IF is_keyed IS NULL THEN
             SELECT COUNT(*) INTO is_unlisted FROM fencelock_installation LOCK IN SHARE MODE;

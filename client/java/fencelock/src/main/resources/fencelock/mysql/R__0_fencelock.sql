@@ -12,6 +12,11 @@ SET @fencelock_mode = @@sql_mode, sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBS
     DECLARE EXIT HANDLER FOR SQLEXCEPTION
     BEGIN
         EXECUTE IMMEDIATE restore_role;
+        RESIGNAL;
+    END;
+    DECLARE EXIT HANDLER FOR 1044, 1142, 1370
+    BEGIN
+        EXECUTE IMMEDIATE restore_role;
         SIGNAL SQLSTATE '42000' SET MESSAGE_TEXT =
             'fencelock: triggers run without your role. Grant EXECUTE, SELECT, INSERT, UPDATE, DELETE, TRIGGER to the user itself.';
     END;
@@ -177,59 +182,85 @@ BEGIN
     WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND index_name = 'PRIMARY';
 END$$
 
-/*!80000 DROP PROCEDURE IF EXISTS fencelock_inspect */$$
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_inspect_table */$$
 
--- fencelock_inspect fails if a table that the lock guards has lost its triggers, or the primary key that they rely on. With counting,
--- it also counts the tables in which the lock's row is missing from the caller's snapshot, and can be inserted without the lock.
--- It runs as the user who installed it, because only those who may drop triggers can see them.
-CREATE /*M! OR REPLACE */ PROCEDURE fencelock_inspect(lock_name VARBINARY(255), counting BOOLEAN, OUT missing INT) COMMENT 'fencelock a7455cfd7dc870d1' SQL SECURITY DEFINER
-BEGIN
-    DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb3;
-    DECLARE key_text VARBINARY(255);
-    DECLARE was_key, has_key, is_counted, has_triggers, is_version_1, is_present BOOLEAN;
+-- fencelock_inspect_table fails if a protected table has lost its triggers, or the primary key that they rely on.
+-- With follows, it sets the target to the new name of a table that was renamed, and to NULL if it was dropped.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_inspect_table(INOUT target VARCHAR(64) CHARACTER SET utf8mb3,
+    key_column VARCHAR(64) CHARACTER SET utf8mb4, was_key BOOLEAN, follows BOOLEAN, OUT is_version_1 BOOLEAN)
+COMMENT 'fencelock dbc5af517d3b2193' SQL SECURITY INVOKER
+inspect: BEGIN
+    DECLARE created BIGINT;
+    DECLARE stamp VARBINARY(1024);
+    DECLARE has_triggers, has_key, is_present BOOLEAN;
     DECLARE fault, message VARCHAR(128) CHARACTER SET utf8mb4;
-    DECLARE guarded CURSOR FOR
-        SELECT table_name, lock_column, is_key, counting AND is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
-        FROM fencelock_protection WHERE guard = IF(lock_column = '', lock_name, LEFT(lock_name, LENGTH(guard)));
-    DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
     DECLARE EXIT HANDLER FOR 1684 -- MariaDB's catalog has skipped a table
         SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
             'fencelock 40001: a table is being altered. Roll back and restart the transaction.';
 
-    SET missing = 0;
-    OPEN guarded;
-    each_table: WHILE fault IS NULL DO
-        FETCH guarded INTO target, key_column, was_key, is_counted, key_text;
-        SELECT SUM(suffix IN ('preinsert', 'insert', 'preupdate', 'update')) >= 4, MAX(suffix = 'inserted') INTO has_triggers, is_version_1
-        FROM (SELECT SUBSTRING_INDEX(trigger_name, '_', -1) AS suffix FROM information_schema.triggers
-            WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
-                AND LEFT(trigger_name, 10) = 'fencelock_') AS own;
-
-        IF has_triggers IS NOT TRUE THEN
-            SELECT COUNT(*) INTO is_present FROM information_schema.tables
-            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND table_type <> 'VIEW';
-            IF is_present THEN -- unless it was unprotected after the snapshot
-                SELECT MAX('has lost its triggers') INTO fault FROM fencelock_protection
-                WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
-            END IF;
-            IF is_present OR NOT is_counted THEN
-                ITERATE each_table;
-            END IF;
-
-            -- The table was dropped or renamed. Triggers keep their names, in which a long table's name is a digest.
-            SELECT MAX(event_object_table) INTO target FROM information_schema.triggers WHERE trigger_schema = DATABASE()
-                AND CAST(trigger_name AS BINARY) = CONCAT('fencelock_',
-                    CAST(IF(LENGTH(target) > 46, LEFT(SHA2(target, 256), 16), target) AS BINARY), '_insert');
-            IF target IS NULL THEN
-                ITERATE each_table;
-            END IF;
+    -- MariaDB parses triggers to list them, which takes a millisecond. There, altering or renaming a table also renews its time
+    -- of creation. So a connection remembers that time, once it is too old for a copy to get the same one.
+    IF VERSION() LIKE '%MariaDB%' THEN
+        SELECT UNIX_TIMESTAMP(MAX(create_time)) INTO created FROM information_schema.tables
+        WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target));
+        SET stamp = CONCAT('`', DATABASE(), '`', target, '`', key_column, '`', was_key, created, ';');
+        IF LOCATE(stamp, @fencelock_inspected) THEN
+            LEAVE inspect;
         END IF;
+    END IF;
 
+    SELECT SUM(suffix IN ('preinsert', 'insert', 'preupdate', 'update')) >= 4, MAX(suffix = 'inserted') INTO has_triggers, is_version_1
+    FROM (SELECT SUBSTRING_INDEX(trigger_name, '_', -1) AS suffix FROM information_schema.triggers
+        WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
+            AND LEFT(trigger_name, 10) = 'fencelock_') AS own;
+    IF has_triggers THEN
         IF was_key THEN
             CALL fencelock_is_key(target, key_column, has_key);
             SET fault = IF(has_key, NULL, 'has another primary key');
         END IF;
-        IF is_counted AND has_key THEN
+    ELSE
+        SELECT COUNT(*) INTO is_present FROM information_schema.tables
+        WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND table_type <> 'VIEW';
+        IF is_present THEN -- unless it was unprotected after the snapshot
+            SELECT MAX('has lost its triggers') INTO fault FROM fencelock_protection
+            WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
+        ELSEIF follows THEN -- triggers keep their names, in which a long name of a table is a digest
+            SELECT MAX(event_object_table) INTO target FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+                AND CAST(trigger_name AS BINARY) = CONCAT('fencelock_',
+                    CAST(IF(LENGTH(target) > 46, LEFT(SHA2(target, 256), 16), target) AS BINARY), '_insert');
+        END IF;
+    END IF;
+
+    IF fault IS NOT NULL THEN
+        SET message = CONCAT('fencelock FL007: ', LEFT(target, 48), ' ', fault, '. Run --protect again, or --unprotect.');
+        SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
+    ELSEIF has_triggers AND NOT is_version_1 AND created < UNIX_TIMESTAMP() - 1 THEN
+        SET @fencelock_inspected = CONCAT(stamp, LEFT(COALESCE(@fencelock_inspected, ''), 4096));
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_inspect */$$
+
+-- fencelock_inspect inspects the tables that a lock guards. With counting, it also counts those in which the lock's row is missing
+-- from the caller's snapshot, and can be inserted without the lock. It runs as the user who installed it, because only those who may
+-- drop triggers can see them.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_inspect(lock_name VARBINARY(255), counting BOOLEAN, OUT missing INT) COMMENT 'fencelock 62321757371d7035' SQL SECURITY DEFINER
+BEGIN
+    DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb3;
+    DECLARE key_text VARBINARY(255);
+    DECLARE was_key, is_counted, is_version_1 BOOLEAN;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+    DECLARE guarded CURSOR FOR
+        SELECT table_name, lock_column, is_key, counting AND is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
+        FROM fencelock_protection WHERE guard = IF(lock_column = '', lock_name, LEFT(lock_name, LENGTH(guard)));
+    DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+
+    SET missing = 0;
+    OPEN guarded;
+    LOOP
+        FETCH guarded INTO target, key_column, was_key, is_counted, key_text;
+        CALL fencelock_inspect_table(target, key_column, was_key, is_counted, is_version_1);
+        IF is_counted AND target IS NOT NULL THEN
             BEGIN
                 -- The table or the column has just gone, or the column's type has no such value.
                 DECLARE EXIT HANDLER FOR 1054, 1146, 1267, 1300, 1525, 3854, 3988 BEGIN END;
@@ -240,16 +271,14 @@ BEGIN
                 PREPARE fencelock_query FROM @fencelock_query;
                 EXECUTE fencelock_query;
                 DEALLOCATE PREPARE fencelock_query;
-                IF @fencelock_found = 0 THEN
-                    SET missing = missing + 1;
-                    SET fault = IF(is_version_1, 'has old triggers', NULL); -- they would not keep the count up to date
+                IF @fencelock_found = 0 AND is_version_1 THEN -- those triggers would not keep the count up to date
+                    SET message = CONCAT('fencelock FL007: ', LEFT(target, 64), ' has old triggers. Run --protect again.');
+                    SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
                 END IF;
+                SET missing = missing + (@fencelock_found = 0);
             END;
         END IF;
-    END WHILE;
-
-    SET message = CONCAT('fencelock FL007: ', LEFT(target, 48), ' ', fault, '. Run --protect again, or --unprotect.');
-    SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
+    END LOOP;
 END$$
 
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_raise */$$
@@ -262,7 +291,7 @@ END$$
 -- need not count: it creates the lock's row, and inserts until the token's next pass are no reason to refuse it.
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_raise(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
     receipts BLOB, entering BOOLEAN, announcing BOOLEAN, OUT receipt VARBINARY(128))
-COMMENT 'fencelock 94eae12d4f195557' SQL SECURITY INVOKER
+COMMENT 'fencelock a537e0e55705aef2' SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
@@ -305,7 +334,7 @@ BEGIN
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
                 'fencelock 40001: a read before the fence hides what was written since. Roll back and restart the transaction.';
         END;
-        DECLARE EXIT HANDLER FOR 1054, 1146 -- a restore has left out one of the tables, or brought back an older one
+        DECLARE EXIT HANDLER FOR 1054, 1146 -- a restore has left out a part of the fence, or brought back an older table
         BEGIN
             SET innodb_lock_wait_timeout = own_timeout;
             ROLLBACK;
@@ -407,6 +436,9 @@ BEGIN
             announced = IF(announcing AND (is_new OR was_announced), passed + 1, 0),
             predecessor = earlier, inserts = inserted, missing = missing_now
         WHERE guard = lock_name;
+        IF NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = lock_name AND writer = CONNECTION_ID()) THEN -- no trigger has signed it
+            SIGNAL SQLSTATE 'FL007' SET MYSQL_ERRNO = 1146;
+        END IF;
         SET innodb_lock_wait_timeout = own_timeout;
     END;
 END$$
