@@ -6,14 +6,13 @@ package sqlfence_test
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // raceAct is something that happens to the row of a race.
@@ -24,54 +23,71 @@ type raceAct struct {
 }
 
 func reads(token int) raceAct {
-	return raceAct{token: token, statements: "SELECT * FROM $table WHERE id = $id"}
+	return raceAct{token: token, statements: "SELECT * FROM $table WHERE id = '$id'"}
 }
 
 func rollsBack(act raceAct) raceAct { return raceAct{act.token, act.statements, true} }
 
 // saves writes the holder's token as the balance, whether or not the row exists.
 func saves(token int) raceAct {
-	const upsert = "INSERT INTO $table (id, balance) VALUES ($id, %[1]d) ON CONFLICT (id) DO UPDATE SET balance = %[1]d"
+	const upsert = "INSERT INTO $table (id, balance) VALUES ('$id', %[1]d) ON CONFLICT (id) DO UPDATE SET balance = %[1]d"
 	return raceAct{token: token, statements: fmt.Sprintf(upsert, token)}
 }
 
 var (
-	strangerInserts = raceAct{statements: "INSERT INTO $table (id, balance) VALUES ($id, 100)"}
-	adminRepairs    = raceAct{statements: "SELECT fencelock.bypass(); UPDATE $table SET balance = 7 WHERE id = $id"}
+	strangerInserts = raceAct{statements: "INSERT INTO $table (id, balance) VALUES ('$id', 100)"}
+	adminRepairs    = raceAct{statements: "SELECT fencelock.bypass(); UPDATE $table SET balance = 7 WHERE id = '$id'"}
 	fenceGoesBack   = raceAct{statements: "DELETE FROM $fences WHERE guard = '$table/$id'"}
+)
+
+// raceStart is the state in which a race finds its row and its lock.
+type raceStart int
+
+const (
+	rowExists  raceStart = 1 << iota // with the balance 100
+	lockIsUsed                       // an earlier holder has passed its fence
 )
 
 // raceKind is a race, and how it must end.
 type raceKind struct {
 	name    string
 	table   string
-	exists  bool // the row is there at first, with the balance 100
+	start   raceStart
 	acts    [3]raceAct
 	refusal string // of the last act; the others must succeed
 	balance string
 }
 
-var raceKinds = []raceKind{
-	// A bypass spoils the receipts of all new locks, so it comes before every act of the other races.
-	{"a bypass", "accounts", true, [3]raceAct{reads(33), adminRepairs, saves(33)}, "FL006", "7"},
-
-	{"a healthy holder", "accounts", true, [3]raceAct{reads(33), rollsBack(saves(33)), saves(33)}, "", "33"},
-	{"a healthy holder that has rolled back", "accounts", false, [3]raceAct{rollsBack(reads(33)), reads(33), saves(33)}, "", "33"},
-	{"a holder that creates its row", "accounts", false, [3]raceAct{reads(33), saves(33), saves(33)}, "", "33"},
-	{"the successor after an insert", "accounts", false, [3]raceAct{reads(33), strangerInserts, saves(34)}, "", "34"},
-	{"a free insert", "sessions", false, [3]raceAct{reads(33), strangerInserts, saves(33)}, "", "33"},
-
-	{"an overtaken holder", "accounts", true, [3]raceAct{reads(33), saves(34), saves(33)}, "FL001", "34"},
-	{"an older holder after a rollback", "accounts", true, [3]raceAct{rollsBack(reads(34)), saves(33), saves(34)}, "FL006", "33"},
-	{"a lost commit", "accounts", true, [3]raceAct{reads(33), fenceGoesBack, saves(33)}, "FL008", "100"},
-
-	{"an insert", "accounts", false, [3]raceAct{reads(33), strangerInserts, saves(33)}, "FL006", "100"},
-	{"an insert after a rollback", "accounts", false, [3]raceAct{rollsBack(reads(33)), strangerInserts, saves(33)}, "FL006", "100"},
-	{"an insert after the holder's delete", "accounts", true,
-		[3]raceAct{{token: 33, statements: "DELETE FROM $table WHERE id = $id"}, strangerInserts, saves(33)}, "FL006", "100"},
-	{"an insert after the holder's own into another table", "accounts", false,
-		[3]raceAct{{token: 33, statements: "INSERT INTO profiles (id) VALUES ($id)"}, strangerInserts, saves(33)}, "FL006", "100"},
+// harmlessRaces show that a healthy holder keeps its lock.
+var harmlessRaces = []raceKind{
+	{"a healthy holder", "accounts", rowExists | lockIsUsed, [3]raceAct{reads(33), rollsBack(saves(33)), saves(33)}, "", "33"},
+	{"a healthy holder after a rollback", "accounts", 0, [3]raceAct{rollsBack(reads(33)), reads(33), saves(33)}, "", "33"},
+	{"a holder that creates its row", "accounts", 0, [3]raceAct{reads(33), saves(33), saves(33)}, "", "33"},
+	{"the successor after an insert", "accounts", 0, [3]raceAct{reads(33), strangerInserts, saves(34)}, "", "34"},
+	{"a free insert", "sessions", lockIsUsed, [3]raceAct{reads(33), strangerInserts, saves(33)}, "", "33"},
 }
+
+// harmfulRaces would lose a write if the fence admitted their last act.
+var harmfulRaces = []raceKind{
+	// A bypass spoils the receipts of all new locks, so it comes before every act of the other races.
+	{"a bypass", "accounts", rowExists, [3]raceAct{reads(33), adminRepairs, saves(33)}, "FL006", "7"},
+
+	{"an overtaken holder", "accounts", lockIsUsed, [3]raceAct{reads(33), saves(34), saves(33)}, "FL001", "34"},
+	{"an older holder after a rollback", "accounts", lockIsUsed, [3]raceAct{rollsBack(reads(34)), saves(33), saves(34)}, "FL006", "33"},
+	{"an older first holder after a rollback", "accounts", 0, [3]raceAct{rollsBack(reads(34)), saves(33), saves(34)}, "FL006", "33"},
+	{"a lost commit", "accounts", rowExists, [3]raceAct{reads(33), fenceGoesBack, saves(33)}, "FL008", "100"},
+
+	{"an insert", "accounts", lockIsUsed, [3]raceAct{reads(33), strangerInserts, saves(33)}, "FL006", "100"},
+	{"an insert under a first holder", "accounts", 0, [3]raceAct{reads(33), strangerInserts, saves(33)}, "FL006", "100"},
+	{"an insert after a rollback", "accounts", lockIsUsed, [3]raceAct{rollsBack(reads(33)), strangerInserts, saves(33)}, "FL006", "100"},
+	{"an insert after a first rollback", "accounts", 0, [3]raceAct{rollsBack(reads(33)), strangerInserts, saves(33)}, "FL006", "100"},
+	{"an insert after the holder's delete", "accounts", rowExists,
+		[3]raceAct{{token: 33, statements: "DELETE FROM $table WHERE id = '$id'"}, strangerInserts, saves(33)}, "FL006", "100"},
+	{"an insert after the holder's own into another table", "accounts", 0,
+		[3]raceAct{{token: 33, statements: "INSERT INTO profiles (id) VALUES ('$id')"}, strangerInserts, saves(33)}, "FL006", "100"},
+}
+
+var allRaces = slices.Concat(harmfulRaces, harmlessRaces)
 
 // raceSchedule says after how many steps of the migration each act is due.
 type raceSchedule [3]int
@@ -80,21 +96,20 @@ type raceSchedule [3]int
 type race struct {
 	raceKind
 	m        *migration
-	id       int
-	used     bool // an earlier holder has passed the lock's fence
+	id       string
 	schedule raceSchedule
 	acted    []int                    // the points at which its acts have happened
 	receipts map[int]releasedReceipts // by token
 }
 
 func (r *race) String() string {
-	return fmt.Sprintf("%s (%s/%d, used before: %t, acts at the points %v)", r.name, r.table, r.id, r.used, r.acted)
+	return fmt.Sprintf("%s (%s/%s, acts at the points %v)", r.name, r.table, r.id, r.acted)
 }
 
-// prepareRaces returns a race of each kind for each schedule, once with a new lock and once with a used one.
-func (m *migration) prepareRaces(schedules []raceSchedule, steps int) []*race {
+// prepareRaces returns a race of each kind for each schedule.
+func (m *migration) prepareRaces(kinds []raceKind, schedules []raceSchedule, steps int) []*race {
 	var races []*race
-	for i, kind := range raceKinds {
+	for _, kind := range kinds {
 		for _, schedule := range schedules {
 			switch {
 			case kind.acts[1] == adminRepairs && (m.dialect != sqlfence.PostgreSQL || schedule[1] > 0):
@@ -103,26 +118,24 @@ func (m *migration) prepareRaces(schedules []raceSchedule, steps int) []*race {
 				continue
 			}
 
-			for _, used := range []bool{false, true} {
-				// In SQLite, an insert spoils the receipts of new locks that end in the same two characters, so each kind has its own.
-				id := 100*(len(races)+1) + 10 + i
-				r := &race{raceKind: kind, m: m, id: id, used: used, schedule: schedule, receipts: map[int]releasedReceipts{}}
-				races = append(races, r)
-
-				var err error
-				if kind.exists {
-					err = r.perform(m.t.Context(), strangerInserts)
-				}
-				if used {
-					err = errors.Join(err, r.perform(m.t.Context(), reads(32)))
-				}
-				if err != nil {
-					m.t.Fatalf("%s: %v", r, err)
-				}
+			r := &race{raceKind: kind, m: m, id: raceID(len(races)), schedule: schedule, receipts: map[int]releasedReceipts{}}
+			races = append(races, r)
+			if kind.start&rowExists != 0 {
+				require.NoError(m.t, r.perform(m.t.Context(), strangerInserts))
+			}
+			if kind.start&lockIsUsed != 0 {
+				require.NoError(m.t, r.perform(m.t.Context(), reads(32)))
 			}
 		}
 	}
 	return races
+}
+
+// raceID returns the key of the nth race. It ends in two characters of its own, because in SQLite an insert spoils the receipts
+// of all new locks with the same ending.
+func raceID(n int) string {
+	const digits = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	return fmt.Sprintf("%d-%c%c", n, digits[n/len(digits)%len(digits)], digits[n%len(digits)])
 }
 
 var refusesHolder = regexp.MustCompile(`FL00[1268]`)
@@ -146,7 +159,7 @@ func (r *race) catchUp(ctx context.Context, point int) error {
 			r.m.t.Errorf("%s: got the error %v, want %q", r, err, want)
 		}
 		if isLast {
-			if got := r.m.value(r.m.t, r.fill("SELECT balance FROM $table WHERE id = $id")); got != r.balance {
+			if got := r.m.value(r.m.t, r.fill("SELECT balance FROM $table WHERE id = '$id'")); got != r.balance {
 				r.m.t.Errorf("%s: got the balance %s, want %s", r, got, r.balance)
 			}
 		}
@@ -158,7 +171,7 @@ func (r *race) fill(statement string) string {
 	if r.m.dialect == sqlfence.MySQL {
 		statement = strings.Replace(statement, "ON CONFLICT (id) DO UPDATE SET", "ON DUPLICATE KEY UPDATE", 1)
 	}
-	return strings.NewReplacer("$table", r.table, "$id", strconv.Itoa(r.id), "$fences", r.m.table("fence")).Replace(statement)
+	return strings.NewReplacer("$table", r.table, "$id", r.id, "$fences", r.m.table("fence")).Replace(statement)
 }
 
 // perform runs an act in a transaction. A holder sends what Fence.Do has sent in both releases, except that it does not pass again

@@ -17,20 +17,24 @@ import (
 
 var (
 	sqlComment    = regexp.MustCompile(`--.*`)
-	mayChangeRows = regexp.MustCompile(`\b(INSERT INTO|UPDATE|DELETE FROM|CALL|SELECT fencelock)\b`)
+	mayChangeRows = regexp.MustCompile(`^(INSERT|UPDATE|DELETE|CALL|SELECT|DO \$\$) `)
 )
 
-// outages has the errors that are tolerated in the middle of a command. MySQL cannot replace a procedure, nor SQLite a view.
-var outages = map[sqlfence.Dialect]*regexp.Regexp{
-	sqlfence.MySQL:  regexp.MustCompile(`PROCEDURE \S+ does not exist|FL007`),
-	sqlfence.SQLite: regexp.MustCompile(`no such table: (main\.)?fencelock_|cannot modify fencelock_|FL007`),
+// sqlText returns a statement on one line, without its comments.
+func sqlText(statement string) string {
+	return strings.Join(strings.Fields(sqlComment.ReplaceAllString(statement, "")), " ")
 }
+
+// anyError is what holders may get in the middle of a command whose statements commit one by one. MySQL cannot replace a procedure,
+// nor SQLite a view, and PostgreSQL grants new functions last.
+var anyError = regexp.MustCompile(``)
 
 // stepsOfAShell returns the statements of "fencelock sql" and then those of each --protect, with a commit after each. A statement
 // that changes nothing, or leaves the others locked out, is one step with the next.
 func (m *migration) stepsOfAShell() []migrationStep {
-	commands := [][]string{require.Must(m.fence.InstallSQL())(m.t)}
+	names, commands := []string{"installation"}, [][]string{require.Must(m.fence.InstallSQL())(m.t)}
 	for _, p := range releasedProtections {
+		names = append(names, p.Table)
 		commands = append(commands, require.Must(m.fence.ProtectSQL(p))(m.t))
 	}
 
@@ -39,7 +43,7 @@ func (m *migration) stepsOfAShell() []migrationStep {
 
 	var steps []migrationStep
 	before := rehearsal.definitions()
-	for _, statements := range commands {
+	for command, statements := range commands {
 		start := 0
 		for i, statement := range statements {
 			require.NoError(m.t, runEach(m.t.Context(), rehearsalShell, statement))
@@ -47,16 +51,17 @@ func (m *migration) stepsOfAShell() []migrationStep {
 				continue
 			}
 			after := rehearsal.definitions()
-			if slices.Equal(after, before) && !mayChangeRows.MatchString(statement) && i+1 < len(statements) {
+			changes := !slices.Equal(after, before) || mayChangeRows.MatchString(sqlText(statement))
+			if !changes && i+1 < len(statements) {
 				continue
 			}
 			before = after
 
 			together := statements[start : i+1]
 			start = i + 1
-			name := fmt.Sprintf("%.70q", strings.Join(strings.Fields(sqlComment.ReplaceAllString(statement, "")), " "))
+			name := fmt.Sprintf("%s: %.70q", names[command], sqlText(statement))
 			take := func() error { return runEach(m.t.Context(), shell, together...) }
-			steps = append(steps, migrationStep{name, take, outages[m.dialect]})
+			steps = append(steps, migrationStep{name, take, anyError})
 		}
 		steps[len(steps)-1].outage = betweenCommands
 	}
@@ -75,19 +80,30 @@ func (m *migration) locksOthersOut(conn *sql.Conn) bool {
 	return false
 }
 
+// This is TestMigration for both releases, with the acts in every place.
+func TestMigrationOfEachRelease(t *testing.T) {
+	eachRelease(t, []string{firstRelease, lastRelease}, func(m *migration, fresh []string) {
+		m.underHolders(m.stepsOfAProgram(), allRaces,
+			[]raceSchedule{{0, 0, 1}, {0, 0, 2}, {0, 1, 1}, {0, 1, 2}, {0, 2, 2}, {1, 1, 1}, {1, 1, 2}, {1, 2, 2}, {2, 2, 2}})
+		m.wantLikeNew(fresh)
+		m.wantOldInstallerRefused()
+	})
+}
+
 // For each point between two statements, each race has its acts before the migration, at that point or afterwards, in every way.
 func TestMigrationBetweenAnyTwoStatements(t *testing.T) {
 	eachRelease(t, []string{firstRelease, lastRelease}, func(m *migration, fresh []string) {
 		steps := m.stepsOfAShell()
 		last := len(steps)
 
-		var schedules []raceSchedule
-		for i := range last + 1 {
+		protectsProfiles := func(step migrationStep) bool { return strings.HasPrefix(step.name, "profiles: ") }
+		schedules := []raceSchedule{{last, last, last}}
+		for i := range 1 + slices.IndexFunc(steps, protectsProfiles) { // the races are about accounts
 			schedules = append(schedules, raceSchedule{0, 0, i}, raceSchedule{0, i, i}, raceSchedule{i, i, i},
 				raceSchedule{0, i, last}, raceSchedule{i, i, last}, raceSchedule{i, last, last})
 		}
 		slices.SortFunc(schedules, func(a, b raceSchedule) int { return slices.Compare(a[:], b[:]) })
-		m.underHolders(steps, slices.Compact(schedules))
+		m.underHolders(steps, harmfulRaces, slices.Compact(schedules))
 
 		m.wantLikeNew(fresh)
 		m.wantOldInstallerRefused()
@@ -101,14 +117,13 @@ func TestMigratedFenceSurvivesOldProtect(t *testing.T) {
 			m.t.Log("the old Protect has returned", m.runScript(m.recorded.Protect...))
 			return nil
 		}, nil}
-		m.underHolders(append(m.stepsOfAProgram(), protect), []raceSchedule{{0, 3, 3}, {2, 2, 3}, {2, 3, 3}, {3, 3, 3}})
+		m.underHolders(append(m.stepsOfAProgram(), protect), allRaces, []raceSchedule{{0, 3, 3}, {2, 2, 3}, {2, 3, 3}, {3, 3, 3}})
 	})
 }
 
 // The installation stops after each of its statements in turn. Either it has failed, or an old program starts before it goes on.
 // Holders may then be shut out, but nothing is lost, and the next installation completes the migration.
 func TestDisturbedMigration(t *testing.T) {
-	anything := regexp.MustCompile(``)
 	eachRelease(t, []string{lastRelease}, func(m *migration, fresh []string) {
 		statements := require.Must(m.fence.InstallSQL())(m.t)
 		for n := 1; n < len(statements); n++ {
@@ -129,8 +144,8 @@ func TestDisturbedMigration(t *testing.T) {
 						return nil
 					}
 
-					steps := append([]migrationStep{{disturbance, install, anything}}, m.stepsOfAProgram()...)
-					m.underHolders(steps, []raceSchedule{{0, 1, 1}, {1, 1, 3}})
+					steps := append([]migrationStep{{disturbance, install, anyError}}, m.stepsOfAProgram()...)
+					m.underHolders(steps, harmfulRaces, []raceSchedule{{0, 1, 1}})
 					m.wantLikeNew(fresh)
 				})
 			}

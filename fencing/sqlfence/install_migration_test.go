@@ -50,8 +50,8 @@ type migration struct {
 func newUnfencedMigration(t *testing.T, dialect sqlfence.Dialect) *migration {
 	m := &migration{database: open(t, dialect), t: t, fence: newFence(t, sqlfence.Config{Dialect: dialect})}
 	for _, p := range releasedProtections {
-		m.exec(t, "CREATE TABLE "+p.Table+" (id INT PRIMARY KEY, account INT, balance INT, note INT)",
-			"INSERT INTO "+p.Table+" VALUES (1, 1, 100, 0)")
+		m.exec(t, "CREATE TABLE "+p.Table+" (id VARCHAR(20) PRIMARY KEY, account INT, balance INT, note INT)",
+			"INSERT INTO "+p.Table+" VALUES ('1', 1, 100, 0)")
 	}
 
 	switch dialect {
@@ -141,21 +141,21 @@ func (m *migration) checkRules(when string) (outages []error) {
 		refusal   string // "" if it is admitted
 	}
 	rules := []rule{
-		{m.app, "UPDATE accounts SET balance = 0 WHERE id = 1", "is refused"},
-		{m.app, "UPDATE accounts SET note = 1 WHERE id = 1", ""},
-		{m.app, "DELETE FROM accounts WHERE id = 1", "is refused"},
-		{m.app, "INSERT INTO accounts (id) VALUES (2)", ""},
-		{m.app, "UPDATE profiles SET note = 1 WHERE id = 1", "is refused"},
-		{m.app, "INSERT INTO cards (id, account) VALUES (2, 1)", "is refused"},
-		{m.app, "UPDATE sessions SET note = 1 WHERE id = 1", "is refused"},
-		{m.app, "DELETE FROM sessions WHERE id = 1", ""},
-		{m.app, "INSERT INTO settings (id) VALUES (2)", "is refused"},
+		{m.app, "UPDATE accounts SET balance = 0 WHERE id = '1'", "is refused"},
+		{m.app, "UPDATE accounts SET note = 1 WHERE id = '1'", ""},
+		{m.app, "DELETE FROM accounts WHERE id = '1'", "is refused"},
+		{m.app, "INSERT INTO accounts (id) VALUES ('2')", ""},
+		{m.app, "UPDATE profiles SET note = 1 WHERE id = '1'", "is refused"},
+		{m.app, "INSERT INTO cards (id, account) VALUES ('2', 1)", "is refused"},
+		{m.app, "UPDATE sessions SET note = 1 WHERE id = '1'", "is refused"},
+		{m.app, "DELETE FROM sessions WHERE id = '1'", ""},
+		{m.app, "INSERT INTO settings (id) VALUES ('2')", "is refused"},
 		{m.app, m.call("advance", "'pruned/1', 49"), "FL002"},
 		{m.app, m.call("advance", "'pruned/1', 50"), ""},
 	}
 	if m.dialect == sqlfence.PostgreSQL {
 		rules = append(rules, rule{m.app, "SELECT fencelock.bypass()", "permission denied"},
-			rule{m.admin, "SELECT fencelock.bypass(); DELETE FROM accounts WHERE id = 1", ""})
+			rule{m.admin, "SELECT fencelock.bypass(); DELETE FROM accounts WHERE id = '1'", ""})
 	}
 
 	for _, rule := range rules {
@@ -256,8 +256,8 @@ func (m *migration) wantOldInstallerRefused() {
 }
 
 // underHolders takes the steps of a migration. Before the first and after each, it checks the rules, and lets the holders act.
-func (m *migration) underHolders(steps []migrationStep, schedules []raceSchedule) {
-	races := m.prepareRaces(schedules, len(steps))
+func (m *migration) underHolders(steps []migrationStep, kinds []raceKind, schedules []raceSchedule) {
+	races := m.prepareRaces(kinds, schedules, len(steps))
 	fences := "SELECT CONCAT(guard, ' ', token) FROM " + m.table("fence")
 
 	for point, step := range slices.Concat([]migrationStep{{"nothing", func() error { return nil }, nil}}, steps) {
@@ -298,7 +298,7 @@ func eachRelease(t *testing.T, releases []string, test func(m *migration, fresh 
 // A program takes both steps when it starts. Afterwards, the database is like a new one.
 func TestMigration(t *testing.T) {
 	eachRelease(t, []string{lastRelease}, func(m *migration, fresh []string) {
-		m.underHolders(m.stepsOfAProgram(), []raceSchedule{{0, 0, 1}, {0, 1, 2}})
+		m.underHolders(m.stepsOfAProgram(), allRaces, []raceSchedule{{0, 0, 1}, {0, 1, 2}})
 		m.wantLikeNew(fresh)
 		m.wantOldInstallerRefused()
 	})
