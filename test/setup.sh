@@ -18,6 +18,7 @@ needs=(
 	"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
 	"/usr/sbin/mariadbd:mariadb-server-core:fences in MariaDB"
 	"mariadb-dump:mariadb-client:the installation in MariaDB, and its dumps"
+	"sqlite3:sqlite3:dumps of fences in SQLite"
 	"redis-server:redis-server:fences in Redis"
 	"curl:curl:the commands in the manual"
 )
