@@ -5,6 +5,7 @@ package upgrade
 import (
 	"database/sql"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -43,18 +44,25 @@ type place struct {
 	blob          string // the SQL type for bytes; empty if this is not an SQL database
 }
 
+// sqlPlaces has an empty database of each kind.
+var sqlPlaces = map[string]func(t *testing.T) place{
+	"PostgreSQL": func(t *testing.T) place { return place{"pgx", servers.StartPostgres(t, "-F").DSN("postgres"), "BYTEA"} },
+	"MariaDB":    func(t *testing.T) place { return bankIn(t, servers.StartMariaDB(t)) },
+	"MySQL":      func(t *testing.T) place { return bankIn(t, servers.StartMySQL(t)) },
+	"SQLite": func(t *testing.T) place {
+		const settings = "?_pragma=busy_timeout(20000)&_pragma=journal_mode(wal)&_pragma=recursive_triggers(1)"
+		return place{"sqlite", "file:" + filepath.Join(t.TempDir(), "bank.db") + settings, "BLOB"}
+	},
+}
+
+func bankIn(t *testing.T, server *servers.Server) place {
+	require.NoError(t, server.CreateDatabase("bank"))
+	return place{"mysql", server.DSN("bank"), "BLOB"}
+}
+
 func TestStoredFencesOpen(t *testing.T) {
 	current := buildFenceProgram(t, "new", root)
 	places := map[string]func(t *testing.T) place{
-		"PostgreSQL": func(t *testing.T) place { return place{"pgx", servers.StartPostgres(t, "-F").DSN("postgres"), "BYTEA"} },
-		"MariaDB": func(t *testing.T) place {
-			server := servers.StartMariaDB(t)
-			require.NoError(t, server.CreateDatabase("bank"))
-			return place{"mysql", server.DSN("bank"), "BLOB"}
-		},
-		"SQLite": func(t *testing.T) place {
-			return place{"sqlite", "file:" + filepath.Join(t.TempDir(), "bank.db") + "?_pragma=recursive_triggers(1)", "BLOB"}
-		},
 		"Redis": func(t *testing.T) place { return place{kind: "redis", address: servers.StartRedis(t).DSN("0")} },
 		"files": func(t *testing.T) place { return place{kind: "file", address: t.TempDir()} },
 		"S3":    func(t *testing.T) place { return place{kind: "s3", address: filepath.Join(t.TempDir(), "bucket")} },
@@ -62,6 +70,7 @@ func TestStoredFencesOpen(t *testing.T) {
 			return place{kind: "s3-large", address: filepath.Join(t.TempDir(), "bucket")}
 		},
 	}
+	maps.Copy(places, sqlPlaces)
 
 	last := lastRelease(t)
 	for _, release := range releases(t) {
@@ -113,6 +122,7 @@ func checkStoredFence(t *testing.T, p place, previous, current fenceProgram, sti
 	wantRefusals()
 	if db != nil { // until now, the new program has used the old installation, as it does before its migration has run
 		current.want(t, p, "ok", "", "-", "install")
+		previous.wantRefused(t, p)
 		wantRefusals()
 	}
 
@@ -138,19 +148,25 @@ type fenceProgram struct{ version, path string }
 
 func buildFenceProgram(t *testing.T, version, source string) fenceProgram {
 	t.Helper()
-	files := require.Must(filepath.Glob("testdata/fence/*.go"))(t)
+	return fenceProgram{version, buildProgram(t, "fence", source)}
+}
+
+// buildProgram compiles a program in testdata with the libraries of a source tree, and returns its path.
+func buildProgram(t *testing.T, name, source string) string {
+	t.Helper()
+	files := require.Must(filepath.Glob("testdata/" + name + "/*.go"))(t)
 	folder := t.TempDir()
-	p := fenceProgram{version, filepath.Join(folder, "fence")}
+	program := filepath.Join(folder, name)
 
 	// Files that are named on the command line import the packages of the working directory's module.
-	args := []string{"build", "-trimpath", "-o", p.path}
+	args := []string{"build", "-trimpath", "-o", program}
 	for _, file := range files {
 		copied := filepath.Join(folder, filepath.Base(file))
 		require.NoError(t, os.WriteFile(copied, []byte(require.File(t, file)), 0o600))
 		args = append(args, copied)
 	}
 	run(t, source, "go", args...)
-	return p
+	return program
 }
 
 // want runs the program with the given input, and checks the outcome that it prints.
@@ -160,6 +176,15 @@ func (f fenceProgram) want(t *testing.T, p place, want, input string, args ...st
 	cmd.Stdin = strings.NewReader(input)
 	if got, err := output(cmd); err != nil || got != want {
 		t.Fatalf("the %s version, %s: got %s, %v; want %s", f.version, strings.Join(args, " "), got, err, want)
+	}
+}
+
+// wantRefused checks that the program cannot start in an SQL database whose fence is newer than itself.
+func (f fenceProgram) wantRefused(t *testing.T, p place) {
+	t.Helper()
+	_, err := output(exec.CommandContext(t.Context(), f.path, p.kind, p.address, "-", "install"))
+	if err == nil || !strings.Contains(err.Error(), "FL007: a newer version") {
+		t.Errorf("the %s version, install: got %v, want FL007", f.version, err)
 	}
 }
 
