@@ -43,7 +43,8 @@ func mysqlBody(p Protection, w write, after bool) string {
 	}
 
 	_, table := splitTable(p.Table)
-	entry := fmt.Sprintf(mysqlEntry, table, mysqlText(p.Guard), p.Column)
+	entry := fmt.Sprintf("fencelock_protection WHERE table_name = %s AND guard = %s AND lock_column = %s",
+		mysqlBytes(table), mysqlBytes(p.Guard), mysqlBytes(p.Column))
 	counts := after && p.Column != "" && !p.FreeInserts
 
 	check := func(row string) string {
@@ -86,10 +87,6 @@ const mysqlDeclarations = `    DECLARE lock_name, message VARCHAR(256) CHARACTER
     DECLARE is_entered, is_keyed, is_unlisted BOOLEAN DEFAULT FALSE;
 `
 
-// mysqlEntry is a format string that takes a table, a guard and a column. It selects the protection's row.
-const mysqlEntry = `fencelock_protection WHERE table_name = CAST(CONVERT('%s' USING utf8mb4) AS BINARY)
-        AND guard = CAST(%s AS BINARY) AND lock_column = CAST(CONVERT('%s' USING utf8mb4) AS BINARY)`
-
 // mysqlMaxMessage is how many characters SIGNAL accepts.
 const mysqlMaxMessage = 128
 
@@ -122,22 +119,22 @@ const mysqlCheck = `    SET lock_name = LEFT(%s, 256);
 const mysqlShowWriter = `    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = CAST(lock_name AS BINARY);
 `
 
-// mysqlCountMissing is a format string that takes what to add to the number of a lock's missing rows, and mysqlEntry.
+// mysqlCountMissing is a format string that takes what to add to the number of a lock's missing rows, and the protection's row.
 // It keeps that number in step with the holder's own writes, so that fencelock_leave notices a row that has another origin.
 // A trigger cannot look for such a row itself: with a binary log of statements, its reads ignore the snapshot.
 const mysqlCountMissing = `    UPDATE fencelock_fence SET missing = missing %+d WHERE guard = CAST(lock_name AS BINARY) AND missing > 0
     AND EXISTS (SELECT 1 FROM %s AND is_key);
 `
 
-// mysqlAdmitKeyed is a format string that takes mysqlEntry, a table, a column, and mysqlReport or "". It ends a trigger
-// if the column is the primary key. Inserts share their lock on the protection's row, so they do not wait for each other.
+// mysqlAdmitKeyed is a format string that takes the protection's row, a table, a column, and mysqlReport or "". It ends
+// a trigger if the column is the primary key. Inserts share their lock on that row, so they do not wait for each other.
 //
 // A table that was restored by itself may have no such row, or no fence at all (error 1146). Only then is the catalog asked.
 // A binary key that is not UTF-8 names no lock (error 1300).
 const mysqlAdmitKeyed = `    BEGIN
-        DECLARE CONTINUE HANDLER FOR 1146 SET is_keyed = NULL;
+        DECLARE CONTINUE HANDLER FOR NOT FOUND, 1146 SET is_keyed = NULL;
         DECLARE CONTINUE HANDLER FOR 1300 SET lock_name = NULL;
-        SELECT MAX(is_key) INTO is_keyed FROM %s LOCK IN SHARE MODE;
+        SELECT is_key INTO is_keyed FROM %s LOCK IN SHARE MODE;
         IF is_keyed IS NULL THEN
             SELECT COUNT(*) INTO is_unlisted FROM fencelock_installation LOCK IN SHARE MODE;
             SELECT COUNT(*) = 1 AND MAX(column_name) = '%[3]s' INTO is_keyed FROM information_schema.statistics
@@ -191,10 +188,13 @@ func mysqlLock(p Protection, row string) string {
 	return "CONCAT(" + mysqlText(p.Guard) + ", CONVERT(" + row + "." + MySQL.quoteName(p.Column) + " USING utf8mb4))"
 }
 
-// mysqlText returns an expression for a part of a lock's name, in UTF-8 whatever the connection's character set is.
-func mysqlText(text string) string {
+// mysqlText returns an expression for a text in UTF-8.
+func mysqlText(text string) string { return "CONVERT(" + mysqlBytes(text) + " USING utf8mb4)" }
+
+// mysqlBytes returns a literal for a text that needs no escaping. It has the same bytes whatever the connection's character set is.
+func mysqlBytes(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return r > unicode.MaxASCII }) {
-		return fmt.Sprintf("CONVERT(x'%x' USING utf8mb4)", text)
+		return fmt.Sprintf("x'%x'", text)
 	}
-	return "CONVERT('" + text + "' USING utf8mb4)"
+	return "'" + text + "'"
 }
