@@ -297,6 +297,7 @@ DECLARE
     is_missing boolean;
     setting text;
     reloads bigint[];
+    ignored text; -- takes the result of set_config, because PERFORM would run a query in every pass
 BEGIN
     NEW.missing := '{}';
     NEW.reloads := '{}';
@@ -318,7 +319,7 @@ BEGIN
                 '"fencelock sql postgresql --unprotect %1$s".', guarded.schema_name || '.' || guarded.table_name);
         END IF;
         CONTINUE WHEN NOT guarded.is_protected;
-        PERFORM set_config('fencelock_call.inspected_' || guarded.target::oid, 'on', true); -- see require_inspection
+        ignored := set_config('fencelock_call.inspected_' || guarded.target::oid, 'on', true); -- see require_inspection
 
         is_missing := NULL;
         IF guarded.is_tracked THEN
@@ -344,7 +345,7 @@ BEGIN
         setting := 'fencelock_call.row_' || guarded.target::oid; -- decides whether track_row runs; see track
         IF is_missing THEN
             NEW.missing := NEW.missing || guarded.target::oid;
-            PERFORM set_config(setting, 'missing', true);
+            ignored := set_config(setting, 'missing', true);
         ELSIF is_missing IS NULL AND fencelock.is_key(guarded.target, guarded.lock_column) AND NOT fencelock.is_hidden(guarded.target) THEN
             -- The holder lacks the right to look. It may never use this table, so only its writes are refused, by track_row.
             PERFORM set_config(setting, 'missing', true), set_config(setting || '_unread', 'on', true);
@@ -353,7 +354,7 @@ BEGIN
                 ' has been inserted into ', guarded.target, ' since an earlier transaction of this holder. ',
                 'Take the lock again, and read afresh.');
         ELSIF NOT is_missing AND current_setting(setting, true) IS DISTINCT FROM 'missing' THEN
-            PERFORM set_config(setting, 'present', true);
+            ignored := set_config(setting, 'present', true);
         END IF;
     END LOOP;
 
@@ -391,6 +392,7 @@ DECLARE
     announced text;
     receipt text;
     query text;
+    ignored text; -- as in inspect_tables
 BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
         AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|@seal|@broken|[.]|[.][.])(/|$)') IS NOT TRUE THEN
@@ -412,7 +414,7 @@ BEGIN
 
     LOOP
         BEGIN
-            PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000)::text, true);
+            ignored := set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000)::text, true);
             -- An equal token updates the row too: above READ COMMITTED, that fails whoever has an older snapshot.
             INSERT INTO fencelock.fence AS fence VALUES (lock_name, lock_token, pg_current_xact_id(), '')
             ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact, passes = fence.passes + 1,
@@ -433,7 +435,7 @@ BEGIN
             wait := least(evict_after + current_setting('deadlock_timeout')::interval, remaining, statement_limit / 2);
         END;
     END LOOP;
-    PERFORM set_config('lock_timeout', own_timeout, true);
+    ignored := set_config('lock_timeout', own_timeout, true);
 
     IF earlier IS NULL THEN
         RAISE SQLSTATE 'FL001' USING MESSAGE = concat('fencelock FL001: token ', lock_token, ' is stale: the fence is at ',
@@ -486,7 +488,7 @@ BEGIN
     query := replace(regexp_replace(current_query(), '''[^'']*''|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/', ' ', 'g'), '"', '');
     IF query ~* '^[\s(]*(select|values|with)\M[^;]*fencelock[._]advance(_all|_bounded)?\s*\([^;]*[;\s]*$'
         AND query !~* '^\s*with\M.*\m(insert|update|delete|merge)\M' THEN
-        PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
+        ignored := set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
     END IF;
     RETURN stem || passes;
 END $$;
@@ -499,12 +501,13 @@ DECLARE
     max_wait CONSTANT text := '3s';
     own_timeout CONSTANT text := current_setting('lock_timeout');
     receipt text;
+    ignored text; -- as in inspect_tables
 BEGIN
     IF own_timeout = '0' OR own_timeout::interval > max_wait::interval THEN
-        PERFORM set_config('lock_timeout', max_wait, true);
+        ignored := set_config('lock_timeout', max_wait, true);
     END IF;
     receipt := fencelock.advance(lock_name, lock_token, receipts);
-    PERFORM set_config('lock_timeout', own_timeout, true);
+    ignored := set_config('lock_timeout', own_timeout, true);
     RETURN receipt;
 END $$;
 
@@ -743,6 +746,9 @@ DECLARE
     lock_column CONSTANT name := TG_ARGV[1];
     columns CONSTANT name[] := array_remove(TG_ARGV[1:], '');
     missing CONSTANT name := fencelock.missing_column(TG_RELID, columns);
+    is_inspected CONSTANT boolean := current_setting('fencelock_call.inspected_' || TG_RELID, true) IS NOT DISTINCT FROM 'on';
+    select_locks CONSTANT text := format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
+        'CASE WHEN ($2).%1$I IS NOT NULL THEN concat($3, ($2).%1$I) END', lock_column);
     changed boolean;
     old_lock text := prefix;
     new_lock text := prefix;
@@ -751,6 +757,16 @@ BEGIN
     IF missing IS NOT NULL THEN
         RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: its protection names the column %s, which is gone',
             TG_OP, TG_TABLE_NAME, missing), HINT = 'Protect the table again, with the columns that it has now.';
+    END IF;
+
+    -- The usual case is a holder that updates its own row. It may change any column, which saves the comparison.
+    IF TG_OP = 'UPDATE' AND is_inspected THEN
+        IF lock_column <> '' THEN
+            EXECUTE select_locks INTO old_lock, new_lock USING OLD, NEW, prefix;
+        END IF;
+        IF old_lock = new_lock AND fencelock.passed(old_lock) IS NOT NULL THEN
+            RETURN NULL;
+        END IF;
     END IF;
 
     -- This compares the stored bytes. The operator = may ignore case, and some types have none. Comparing to_jsonb of the rows
@@ -765,16 +781,13 @@ BEGIN
     END IF;
 
     IF lock_column <> '' THEN
-        EXECUTE format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
-            'CASE WHEN ($2).%1$I IS NOT NULL THEN concat($3, ($2).%1$I) END', lock_column)
-        INTO old_lock, new_lock USING OLD, NEW, prefix;
+        EXECUTE select_locks INTO old_lock, new_lock USING OLD, NEW, prefix;
     END IF;
     FOREACH lock_name IN ARRAY
-        CASE WHEN TG_OP = 'INSERT' THEN ARRAY[new_lock] WHEN TG_OP = 'DELETE' OR old_lock = new_lock THEN ARRAY[old_lock]
-            ELSE ARRAY[old_lock, new_lock] END
+        CASE TG_OP WHEN 'INSERT' THEN ARRAY[new_lock] WHEN 'DELETE' THEN ARRAY[old_lock] ELSE ARRAY[old_lock, new_lock] END
     LOOP
         IF fencelock.passed(lock_name) IS NOT NULL THEN
-            IF TG_OP <> 'INSERT' AND current_setting('fencelock_call.inspected_' || TG_RELID, true) IS DISTINCT FROM 'on' THEN
+            IF TG_OP <> 'INSERT' AND NOT is_inspected THEN
                 PERFORM fencelock.require_inspection(fencelock.protected_root(TG_RELID), lock_name);
             END IF;
             CONTINUE;
