@@ -58,6 +58,15 @@ type raceKind struct {
 	balance string
 }
 
+// needsMissingRows reports whether the race ends as it should only if the first act has noted that the row is missing, which the
+// first release did not. Its holders miss an insert, and get FL006 if they have only rolled back at a new lock.
+func (k raceKind) needsMissingRows() bool {
+	if k.refusal == "" {
+		return k.start == 0 && k.acts[0].rollBack
+	}
+	return k.acts[1] == strangerInserts
+}
+
 // harmlessRaces show that a healthy holder keeps its lock.
 var harmlessRaces = []raceKind{
 	{"a healthy holder", "accounts", rowExists | lockIsUsed, [3]raceAct{reads(33), rollsBack(saves(33)), saves(33)}, "", "33"},
@@ -114,7 +123,7 @@ func (m *migration) prepareRaces(kinds []raceKind, schedules []raceSchedule, ste
 			switch {
 			case kind.acts[1] == adminRepairs && (m.dialect != sqlfence.PostgreSQL || schedule[1] > 0):
 				continue
-			case kind.acts[1] == strangerInserts && kind.refusal != "" && m.release == firstRelease && schedule[0] < steps:
+			case m.release == firstRelease && schedule[0] < steps && kind.needsMissingRows():
 				continue
 			}
 
