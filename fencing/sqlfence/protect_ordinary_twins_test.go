@@ -217,7 +217,7 @@ type twin struct {
 	sessions map[string]*twinSession
 	waiter   *twinSession // or nil
 	held     []string     // the accounts whose fences H has passed in its open transaction
-	token    int
+	token    int          // of that transaction; each has a new one, because an insert retires the last
 }
 
 type twinSession struct {
@@ -272,7 +272,6 @@ func (db *twin) reset(t *testing.T, settings twinSettings) {
 		}
 	}
 
-	db.token++
 	for _, step := range parseScript(twinRows) {
 		require.Must(db.perform(step))(t)
 	}
@@ -390,6 +389,7 @@ func (db *twin) perform(step scriptStep) (string, error) {
 	case passes:
 		if len(db.held) == 0 {
 			statements = append(statements, "BEGIN")
+			db.token++
 		}
 		if _, err := db.run(conn, append(statements, block("enter", account))...); err != nil {
 			_, _ = db.run(conn, "ROLLBACK")
