@@ -75,7 +75,7 @@ func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
 var versionQueries = map[Dialect]string{
 	PostgreSQL: `SELECT version FROM fencelock.installation`,
 	MySQL: `SELECT version FROM fencelock_installation, information_schema.routines
-WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, // that procedure is created last
+WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, // a dump without --routines has the version, but no procedure
 }
 
 // mayNotInstall reports whether an installation failed for lack of privileges, without changing anything.

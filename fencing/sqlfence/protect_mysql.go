@@ -42,7 +42,7 @@ func mysqlProtection(p Protection) ([]string, error) {
 }
 
 // mysqlHoldInserts is a format string that takes the names of a trigger and a table. The trigger refuses inserts if the
-// statements break off in MySQL, because no holder may learn of them then. Updates and deletes always have one of their two triggers.
+// statements break off in MySQL, because holders might not learn of them. Updates and deletes always have one of their two triggers.
 //
 // With the binary log on, a user may be allowed to drop a trigger but not to create one. Such a user fails here.
 const mysqlHoldInserts = `/*!80000 CREATE TRIGGER IF NOT EXISTS %s BEFORE INSERT ON %s FOR EACH ROW

@@ -32,7 +32,7 @@ func mysqlTriggers(p Protection) []mysqlTrigger {
 		before = append(before, mysqlTrigger{"pre" + w.event, "BEFORE", w.event, mysqlBody(p, w, false)})
 		after = append(after, mysqlTrigger{w.event, "AFTER", w.event, mysqlBody(p, w, true)})
 	}
-	const version1Suffix = "inserted" // fencelock_inspect recognizes that version's triggers by this one, so it outlasts them
+	const version1Suffix = "inserted" // fencelock_inspect_table recognizes version 1 by this trigger, so it is dropped last
 	return append(append(before, after...), mysqlTrigger{suffix: version1Suffix}, mysqlTrigger{suffix: unfinishedSuffix})
 }
 
