@@ -82,7 +82,10 @@ func everyIsolation(dialect sqlfence.Dialect) []twinSettings {
 
 // scriptStep is a line of a script. The sessions A and B take no lock. H is a holder, at the default isolation level: "H holds 42"
 // passes the fence of accounts/42, in a transaction that lasts until "H commits".
-type scriptStep struct{ session, statement string }
+type scriptStep struct {
+	session, statement string
+	failed             bool // known once it has run
+}
 
 func (s scriptStep) String() string { return s.session + " " + s.statement }
 
@@ -90,7 +93,7 @@ func parseScript(script string) []scriptStep {
 	var steps []scriptStep
 	for line := range strings.Lines(strings.TrimSpace(script)) {
 		session, statement, _ := strings.Cut(strings.TrimSpace(line), " ")
-		steps = append(steps, scriptStep{session, statement})
+		steps = append(steps, scriptStep{session: session, statement: statement})
 	}
 	return steps
 }
@@ -117,6 +120,15 @@ func (s scriptStep) accounts() []string {
 
 func (s scriptStep) sharesLockWith(other scriptStep) bool {
 	return slices.ContainsFunc(s.accounts(), func(account string) bool { return slices.Contains(other.accounts(), account) })
+}
+
+func (s scriptStep) locksAFence() bool {
+	return insertsGuardedRow.MatchString(s.statement) || len(s.accounts()) > 0
+}
+
+// undoesAnInsert reports whether the step has taken back an insert, without ending its transaction.
+func (s scriptStep) undoesAnInsert() bool {
+	return s.failed && insertsGuardedRow.MatchString(s.statement) || strings.HasPrefix(s.statement, "ROLLBACK TO ")
 }
 
 // isEndedBy reports whether a later step ends the transaction of this one.
@@ -152,23 +164,28 @@ func (pair twins) compare(t *testing.T, settings twinSettings, script string) (t
 
 	steps := parseScript(script + "\nH commits\nA COMMIT\nB COMMIT")
 	for _, table := range twinTableNames {
-		steps = append(steps, scriptStep{"H", "SELECT * FROM " + table + " ORDER BY id"})
+		steps = append(steps, scriptStep{session: "H", statement: "SELECT * FROM " + table + " ORDER BY id"})
 	}
 
 	var history []scriptStep
 	for len(steps) > 0 {
-		step := scriptStep{"H", "commits"} // a wait for the holder must not be mistaken for a deadlock
+		step := scriptStep{session: "H", statement: "commits"} // a wait for the holder must not be mistaken for a deadlock
 		if waiter := pair.plain.waiter; waiter == nil || len(pair.plain.held) == 0 {
 			next := slices.IndexFunc(steps, func(s scriptStep) bool { return waiter == nil || s.session != waiter.name && s.session != "H" })
 			step, steps = steps[next], slices.Delete(slices.Clone(steps), next, next+1)
 		}
-		history = append(history, step)
 
 		var resumed scriptStep
 		if pair.protected.waiter != nil {
 			resumed = pair.protected.waiter.step
 		}
 		want, got := pair.plain.take(t, step), pair.protected.take(t, step)
+		step.failed, resumed.failed = strings.HasPrefix(got.own, "Error "), strings.HasPrefix(got.waiter, "Error ")
+		history = append(history, step)
+		if resumed.failed {
+			history = append(history, resumed)
+		}
+
 		transcript += fmt.Sprintf("%s\n\t%s\n", step, want)
 		switch {
 		case got == want && got.own != outcomeDeadlock:
@@ -195,12 +212,16 @@ func (pair twins) compare(t *testing.T, settings twinSettings, script string) (t
 //   - An insert and a holder of that lock wait for each other.
 //   - The insert gets error 1020 after that holder's pass.
 //   - Inserts for one lock take turns, even if they go into different tables, or if the first one has been undone.
+//   - MySQL turns the lock of an undone insert into one on a gap, which also holds up the fences of other locks.
 func (db *twin) mayDiffer(step scriptStep, outcome string, history []scriptStep) bool {
 	waits := outcome == outcomeWaits || outcome == outcomeDeadlock
 	for i, earlier := range history {
 		isOpen := !slices.ContainsFunc(history[i:], earlier.isEndedBy)
 		switch {
-		case db.dialect != sqlfence.MySQL || earlier.session == step.session || !step.sharesLockWith(earlier):
+		case db.dialect != sqlfence.MySQL || earlier.session == step.session:
+		case servers.WantMySQL() && waits && isOpen && earlier.undoesAnInsert() && step.locksAFence():
+			return true
+		case !step.sharesLockWith(earlier):
 		case waits && isOpen, strings.HasPrefix(outcome, "Error 1020 ") && earlier.session == "H":
 			return true
 		}
