@@ -73,18 +73,18 @@ var (
 	dropsProcedure   = regexp.MustCompile(`DROP PROCEDURE IF EXISTS (\w+)`)
 )
 
-// A statement that waits to lock the whole fence table blocks all holders, which keeps them from
-// evicting the stalled holder that it is waiting for. These two statements limit such a wait in MySQL.
+// A statement that waits to lock a whole table blocks all its users. At the table of fences, that also keeps holders from
+// evicting the stalled holder that it is waiting for. These two statements limit such a wait.
 const (
-	limitsWait   = `/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */`
-	restoresWait = `/*!80000 SET lock_wait_timeout = @fencelock_wait */`
+	limitsWait   = `SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5`
+	restoresWait = `SET lock_wait_timeout = @fencelock_wait`
 )
 
 // CREATE TRIGGER locks the whole table, even if the trigger exists, so in MariaDB the statement checks for the
 // trigger first. MySQL cannot do that: it has no IF outside procedures, and cannot create triggers inside them.
 const createsMissingTrigger = `/*!80000 $0 */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
-    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
+    EXECUTE IMMEDIATE '$0';
 END IF */`
 
 // inOwnMode returns statements that run in an SQL mode of their own. Procedures and triggers keep the mode

@@ -24,7 +24,6 @@ func mysqlProtection(p Protection) ([]string, error) {
 		mysqlNeedNoCascade(p),
 		limitsWait,
 		"/*!80000 LOCK TABLES " + table + " WRITE */", // also locks the table of fences, if triggers use it
-		restoresWait,
 		fmt.Sprintf(mysqlHoldInserts, MySQL.quote(triggerName(p.Table, unfinishedSuffix)), table),
 	}
 
@@ -38,7 +37,7 @@ func mysqlProtection(p Protection) ([]string, error) {
 			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
 			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" "+t.timing+" "+t.event+" ON "+table+" FOR EACH ROW\n"+t.body)
 	}
-	return inOwnMode(append(statements, "/*!80000 UNLOCK TABLES */", mysqlRegister(p))), nil
+	return inOwnMode(append(statements, "/*!80000 UNLOCK TABLES */", restoresWait, mysqlRegister(p))), nil
 }
 
 // mysqlHoldInserts is a format string that takes the names of a trigger and a table. The trigger refuses inserts if the

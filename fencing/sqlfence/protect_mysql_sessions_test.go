@@ -3,6 +3,7 @@ package sqlfence_test
 // These tests cover the sessions in which a table is protected in MariaDB and MySQL: their roles, their settings, and their early end.
 
 import (
+	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -124,4 +125,37 @@ func TestMySQLProtectionThatBreaksOff(t *testing.T) {
 		b.protect(balances())
 	}
 	b.wantInsertNoticed("accounts", 44)
+}
+
+func TestMySQLInstallationInABinarySession(t *testing.T) {
+	t.Parallel()
+	b := newUnfencedBank(t)
+	binary := connect(t, b.dialect, b.dsn)
+	binary.SetMaxOpenConns(1)
+	binary.exec(t, "SET NAMES binary")
+
+	require.NoError(t, b.runScript(binary, balances()))
+	b.wantRefused("an update without the lock", b.unfenced(debit))
+	b.wantAdmitted(errors.Join(b.unfenced(insertAccount(44, 1)), b.do(33, debit)))
+}
+
+// Everybody who uses the table queues behind a statement that waits to change its triggers.
+func TestMySQLProtectGivesUpOnAnOpenTransaction(t *testing.T) {
+	t.Parallel()
+	b := newUnfencedBank(t)
+	require.NoError(t, b.fence.Install(t.Context(), b))
+	reader := b.begin(t, sql.LevelDefault)
+	require.Must(reader.Exec("SELECT * FROM accounts"))(t)
+
+	installer := connect(t, b.dialect, b.dsn)
+	installer.SetMaxOpenConns(1)
+	const settings = "SELECT CONCAT(@@lock_wait_timeout, @@sql_mode)"
+	before := installer.value(t, settings)
+	if err := b.fence.Protect(asBoundedHolder(t, 1), installer, balances()); !strings.Contains(fmt.Sprint(err), "Lock wait timeout") {
+		t.Errorf("got %v, want a lock wait timeout", err)
+	}
+	if got := installer.value(t, settings); got != before {
+		t.Errorf("the pool's connection has the settings %s, want %s", got, before)
+	}
+	b.wantAdmitted(b.unfenced(debit))
 }

@@ -283,7 +283,7 @@ BEGIN
         END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
-            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
+            AND lock_text NOT REGEXP _utf8mb4'[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
             AND LOCATE('/@seal/', CONCAT('/', lock_name, '/')) = 0
             AND LOCATE('/@broken/', CONCAT('/', lock_name, '/')) = 0) IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =

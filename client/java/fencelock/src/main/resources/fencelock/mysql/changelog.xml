@@ -67,7 +67,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
 ) ENGINE = InnoDB
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
-/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */
+SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
 -- fencelock_evict ends the connection that a row names. Because of these two triggers, a user who writes to the table by hand
@@ -75,26 +75,26 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
 /*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
 SET NEW.writer = CONNECTION_ID() */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_insert') THEN
-    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
+    EXECUTE IMMEDIATE 'CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
 SET NEW.writer = CONNECTION_ID()';
 END IF */
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
-/*!80000 SET lock_wait_timeout = @fencelock_wait */
+SET lock_wait_timeout = @fencelock_wait
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
-/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */
+SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
 /*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
 SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID()) */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_update') THEN
-    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
+    EXECUTE IMMEDIATE 'CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
 SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID())';
 END IF */
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
-/*!80000 SET lock_wait_timeout = @fencelock_wait */
+SET lock_wait_timeout = @fencelock_wait
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
 -- A lock that has no row refuses tokens below the floor of any prefix of its name.
@@ -321,7 +321,7 @@ END
 -- need not count: it creates the lock's row, and inserts until the token's next pass are no reason to refuse it.
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_raise(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
     receipts BLOB, entering BOOLEAN, announcing BOOLEAN, OUT receipt VARBINARY(128))
-COMMENT 'fencelock a537e0e55705aef2' SQL SECURITY INVOKER
+COMMENT 'fencelock 148848d4412b9a85' SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
@@ -374,7 +374,7 @@ BEGIN
         END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
-            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
+            AND lock_text NOT REGEXP _utf8mb4'[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
             AND LOCATE('/@seal/', CONCAT('/', lock_name, '/')) = 0
             AND LOCATE('/@broken/', CONCAT('/', lock_name, '/')) = 0) IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =
