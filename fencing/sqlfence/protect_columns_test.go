@@ -91,11 +91,13 @@ func TestLockIsNamedAfterTheTextOfTheColumn(t *testing.T) {
 			values["VARCHAR(40) CHARACTER SET latin1"] = "Zoë O"
 		}
 
+		token := fencing.Token(33)
 		for kind, value := range values {
+			token++ // a new table retires the holders of the last
 			b.exec(b, "CREATE TABLE things (name "+kind+")")
 			b.protect(sqlfence.Protection{Table: "things", Guard: "вещи/", Column: "name"})
 			lock := "вещи/" + value
-			ctx := fencing.NewContext(b.Context(), fencing.Sequencer{Lock: lock, Token: 33})
+			ctx := fencing.NewContext(b.Context(), fencing.Sequencer{Lock: lock, Token: token})
 			b.wantAdmitted(b.fence.Do(ctx, b, lock, execAll("INSERT INTO things VALUES ('"+value+"')")))
 			b.exec(b, "DROP TABLE things")
 		}
@@ -121,11 +123,11 @@ func TestInsertIsFreeUnderThePrimaryKey(t *testing.T) {
 		}
 
 		// Where several rows share a lock, the insert is the write that needs it.
-		for _, key := range []string{"id", "account, id", "id, account"} {
+		for i, key := range []string{"id", "account, id", "id, account"} {
 			b.exec(b, "CREATE TABLE bookings (id INT, account INT, PRIMARY KEY ("+key+"))")
 			b.protect(sqlfence.Protection{Table: "bookings", Guard: "accounts/", Column: "account"})
 			wantRefusal(b, b.unfenced("INSERT INTO bookings VALUES (1, 42)"), "needs the lock accounts/")
-			b.wantAdmitted(b.do(33, "INSERT INTO bookings VALUES (1, 42)"))
+			b.wantAdmitted(b.do(fencing.Token(33+i), "INSERT INTO bookings VALUES (1, 42)"))
 			b.exec(b, "DROP TABLE bookings")
 		}
 	})
@@ -217,6 +219,16 @@ func TestProtectTablesWithLongNames(t *testing.T) {
 		wantRefusal(b, b.unfenced("INSERT INTO "+tables[0]+" VALUES (1)"), guard)
 		b.wantAdmitted(b.unfenced("INSERT INTO " + tables[1] + " VALUES (1)"))
 	})
+}
+
+func TestUpdateComputesNoVirtualColumn(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts, "INSERT INTO accounts (id, balance) VALUES (42, 0)")
+	if b.database.value(t, "SHOW server_version_num") < "180000" {
+		t.Skip("PostgreSQL has virtual columns since version 18")
+	}
+	b.exec(t, "ALTER TABLE accounts ADD share INT GENERATED ALWAYS AS (100 / balance) VIRTUAL")
+	b.wantAdmitted(b.unfenced("UPDATE accounts SET note = 'free'"))
+	wantRefusal(t, b.unfenced(debit), "needs the lock")
 }
 
 // A virtual column is either refused or protected. PostgreSQL has them since version 18, which "make test-release" uses.

@@ -172,8 +172,8 @@ func TestUpdateOfFreeColumnsCallsNoFunctionForEachRow(t *testing.T) {
 	b.wantAdmitted(execAll("SET LOCAL track_functions = 'all'", "UPDATE accounts SET note = 'a', visits = 1, balance = balance")(tx))
 	var calls int
 	b.wantAdmitted(tx.QueryRow("SELECT sum(calls) FROM pg_stat_xact_user_functions").Scan(&calls))
-	if calls > 3 {
-		t.Errorf("got %d calls, want only the three in the triggers' conditions", calls)
+	if calls > 4 {
+		t.Errorf("got %d calls, want only the four in the triggers' conditions", calls)
 	}
 	wantRefusal(t, execAll("UPDATE accounts SET note = 'b', balance = NULL")(tx), "needs the lock")
 }

@@ -35,6 +35,7 @@ func TestTruncateRetiresOtherHolders(t *testing.T) {
 	b.wantReloadKept("TRUNCATE accounts", openAccount)
 	b.wantReloadKept("TRUNCATE owners CASCADE", openAccount)
 	b.wantReloadKept("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "TRUNCATE accounts", openAccount)
+	b.wantReloadKept("SET LOCAL session_replication_role = replica", "TRUNCATE accounts", openAccount)
 
 	// Django's flush, by a role that has no rights on the fence.
 	b.createRole(t, "flusher", "")
@@ -82,7 +83,7 @@ func TestTruncatesThatRetireNobody(t *testing.T) {
 	token := b.startWithAccount()
 	b.wantAdmitted(b.do(token, findAccount))
 
-	b.exec(t, "TRUNCATE orders", "VACUUM FULL accounts", "BEGIN; TRUNCATE accounts; ROLLBACK")
+	b.exec(t, "TRUNCATE orders", "VACUUM FULL accounts", "CLUSTER accounts USING accounts_pkey", "BEGIN; TRUNCATE accounts; ROLLBACK")
 	require.NoError(t, b.fence.Install(t.Context(), b))
 	b.protect(balances())
 	b.wantAdmitted(b.do(token, debit))
@@ -113,6 +114,80 @@ func TestTruncateWhileAPassWaits(t *testing.T) {
 
 	b.wantRetired(<-done)
 	b.wantAccount("100")
+}
+
+// Whatever the protection and the holder's rights, a pass waits for a reload, also for one whose rows every snapshot sees.
+func TestPassThatOverlapsAReload(t *testing.T) {
+	b := newKeyedBank(t, "CREATE SCHEMA closed", keyedAccounts, "CREATE VIEW ledger AS TABLE accounts", "GRANT ALL ON ledger TO PUBLIC")
+	holder := b.createRole(t, "viewer", "")
+	require.NoError(t, b.fence.Install(t.Context(), b, sqlfence.Grant{Role: "viewer"}))
+
+	overlap := func(table string, level sql.IsolationLevel, want string) {
+		t.Helper()
+		lastToken += 10
+		pass := b.call("advance", fmt.Sprintf("'%s', %d", guard, lastToken))
+		holder.exec(t, "BEGIN; "+pass+"; COMMIT")
+
+		loader := b.begin(t, sql.LevelDefault)
+		require.NoError(t, execAll("TRUNCATE "+table, "COPY "+table+" (id, balance) FROM PROGRAM 'echo 42,100' (FORMAT csv, FREEZE)")(loader))
+		tx := holder.begin(t, level)
+		done := make(chan error, 1)
+		go func() { done <- errors.Join(execAll(pass, "UPDATE ledger SET balance = 10")(tx), tx.Rollback()) }()
+		b.awaitWaiter(t)
+		require.NoError(t, loader.Commit())
+		wantMessage(t, <-done, want)
+	}
+	overlap("accounts", sql.LevelRepeatableRead, "40001")
+
+	p := balances()
+	p.FreeInserts = true
+	b.protect(p)
+	overlap("accounts", sql.LevelReadCommitted, "FL006")
+	overlap("accounts", sql.LevelSerializable, "40001")
+
+	b.exec(t, "ALTER TABLE accounts SET SCHEMA closed")
+	overlap("closed.accounts", sql.LevelReadCommitted, "FL006")
+}
+
+// A dump of an earlier release has no trigger for TRUNCATE.
+func TestTruncateWithoutItsTrigger(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts)
+	b.exec(t, "DROP TRIGGER fencelock_truncate ON accounts")
+	b.wantAdmitted(b.do(33, findAccount))
+	b.exec(t, "TRUNCATE accounts")
+	b.wantRetired(b.do(33, b.saveTen()))
+}
+
+func TestReplacedPartitionRetiresHolders(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts+" PARTITION BY RANGE (id)", "CREATE TABLE early PARTITION OF accounts DEFAULT")
+	b.wantReloadKept("DROP TABLE early", "CREATE TABLE early PARTITION OF accounts DEFAULT", openAccount)
+
+	b.exec(t, "CREATE TABLE loaded (LIKE accounts INCLUDING ALL)", "INSERT INTO loaded (id, balance) VALUES (42, 100)")
+	b.wantReloadKept("ALTER TABLE accounts DETACH PARTITION early", "ALTER TABLE accounts ATTACH PARTITION loaded DEFAULT")
+
+	token := b.startWithAccount()
+	b.wantAdmitted(b.do(token, findAccount))
+	b.exec(t, "TRUNCATE early", "ALTER TABLE accounts ATTACH PARTITION early FOR VALUES FROM (100) TO (200)")
+	b.wantAdmitted(b.do(token, debit))
+}
+
+func TestReplacedTableRetiresHolders(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts, "CREATE TABLE stage (LIKE accounts INCLUDING ALL)")
+	stage := balances()
+	stage.Table = "stage"
+	b.protect(stage)
+	for token := fencing.Token(33); token < 36; token++ {
+		b.wantAdmitted(b.do(token, findAccount))
+		b.exec(t, "ALTER TABLE accounts RENAME TO old", "ALTER TABLE stage RENAME TO accounts", "ALTER TABLE old RENAME TO stage")
+		b.wantRetired(b.do(token, b.saveTen()))
+	}
+
+	b.wantAdmitted(b.do(36, findAccount))
+	b.exec(t, "DROP TABLE accounts, stage")
+	b.install()
+	b.exec(t, keyedAccounts)
+	b.protect(balances())
+	b.wantRetired(b.do(36, b.saveTen()))
 }
 
 func TestTruncateFromAnOldSnapshot(t *testing.T) {

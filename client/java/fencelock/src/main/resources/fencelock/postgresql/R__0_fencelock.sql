@@ -75,7 +75,8 @@ CREATE TABLE IF NOT EXISTS fencelock.fence (
     predecessor text NOT NULL,               -- identifies the last pass with a lower token; 'bypass' retires the token
     passes bigint NOT NULL DEFAULT 1,        -- rises with each pass
     missing oid[] DEFAULT '{}',              -- the tables in which the holder knows of no row for this lock; NULL until it looks
-    reloads bigint[] NOT NULL DEFAULT '{}'   -- the reloads of the lock's tables that the holder has seen
+    reloads bigint[] NOT NULL DEFAULT '{}',  -- the reloads of the lock's tables that the holder has seen
+    parts jsonb NOT NULL DEFAULT '{}'        -- the parts that it has seen of each table, by the table's name and by its OID
 );
 END $create$;
 
@@ -130,7 +131,8 @@ BEGIN
         RETURN;
     END IF;
     PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
-    ALTER TABLE fencelock.fence ADD IF NOT EXISTS missing oid[] DEFAULT '{}', ADD reloads bigint[] NOT NULL DEFAULT '{}';
+    ALTER TABLE fencelock.fence ADD IF NOT EXISTS missing oid[] DEFAULT '{}', ADD reloads bigint[] NOT NULL DEFAULT '{}',
+        ADD parts jsonb NOT NULL DEFAULT '{}';
 
     IF (SELECT atttypid FROM pg_attribute WHERE attrelid = 'fencelock.protected'::regclass AND attname = 'replaced') = 'oid'::regtype THEN
         -- A former table matters only if a holder has found its row missing there.
@@ -253,7 +255,9 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
-    WHILE EXISTS (SELECT FROM pg_type WHERE oid = key_type AND typtype = 'd') LOOP -- a domain has checks, and may have no operator
+    -- A domain has checks, and may have no operator. The built-in types, with OIDs below 10000, are none.
+    WHILE key_type >= 10000 LOOP
+        EXIT WHEN NOT EXISTS (SELECT FROM pg_type WHERE oid = key_type AND typtype = 'd');
         SELECT typbasetype INTO key_type FROM pg_type WHERE oid = key_type;
     END LOOP;
 
@@ -292,29 +296,51 @@ END $create$;
 DO $create$ BEGIN
 -- A reload replaces a table's rows without running its row triggers: TRUNCATE, or a restore or a copy that takes the table's place.
 -- A holder that has read the former rows must not write. Marking its fence would deadlock with a pass, which locks the fence before
--- the table. So again the holder does the work: each reload has a number, and a pass fails if it finds one that is new to its token.
+-- the table. So again the holder does the work: a pass locks the table, and fails if it finds a recorded reload that is new to its
+-- token, or misses a part that the token has seen.
 --
--- truncations returns the numbers for TRUNCATE, which are the IDs of its transactions. A partition that is newer than the protection
--- has no trigger to record that. There, the number is that of its new file, negated, so VACUUM FULL counts too. A trigger that is
--- added later keeps that file's number as its argument.
-CREATE OR REPLACE FUNCTION fencelock.truncations(root regclass) RETURNS bigint[]
+-- lock_table waits for a reload, keeps the next one out, and reports whether it could. Unlike LOCK TABLE, preparing a query needs no
+-- right on the table. The query is never planned, so it runs nobody's code.
+CREATE OR REPLACE FUNCTION fencelock.lock_table(target regclass) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = on AS $$
+BEGIN
+    EXECUTE format('PREPARE fencelock_%1$s AS SELECT FROM %2$s; DEALLOCATE fencelock_%1$s', pg_current_xact_id(), target);
+    IF pg_relation_filenode(target) IS NULL THEN
+        PERFORM pg_partition_tree(target); -- locks every partition
+    END IF;
+    RETURN true;
+EXCEPTION WHEN syntax_error_or_access_rule_violation THEN -- the table has just been dropped, or its schema is closed to this role
+    RETURN false;
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- lock_table_for_owner is lock_table for a holder that reaches the table only through a view or a function.
+CREATE OR REPLACE FUNCTION fencelock.lock_table_for_owner(target regclass) RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ SELECT fencelock.lock_table(target) $$;
+END $create$;
+
+DO $create$ BEGIN
+-- storage returns a table's reloads, which are the transactions that have truncated it, and its parts, which are the OIDs of the
+-- table and its partitions. Where no trigger records TRUNCATE, the file's number, negated, is a part too, so VACUUM FULL counts.
+-- A trigger that is added later keeps that number as its argument. is_current is false if the snapshot is too old to show all this.
+CREATE OR REPLACE FUNCTION fencelock.storage(root oid, OUT reloads bigint[], OUT parts bigint[], OUT is_current boolean)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF pg_relation_filenode(root) IS NOT NULL THEN -- it is not partitioned
-        RETURN ARRAY(SELECT xact::text::bigint FROM fencelock.truncated WHERE target = root ORDER BY 1);
+    SELECT ARRAY(SELECT xact FROM fencelock.truncated WHERE target = root ORDER BY xact)::text[],
+        ARRAY[root::bigint, -coalesce((SELECT nullif(split_part(encode(tgargs, 'escape'), chr(92), 1), '')::bigint
+            FROM pg_trigger WHERE tgrelid = root AND tgname = 'fencelock_truncate'), relfilenode::bigint)],
+        relfilenode = coalesce(pg_relation_filenode(root), 0)
+    INTO reloads, parts, is_current FROM pg_class WHERE oid = root;
+
+    IF parts[2] = 0 THEN -- it is partitioned; pg_partition_tree would lock every partition
+        WITH children AS MATERIALIZED (SELECT inhrelid, s.* FROM pg_inherits, fencelock.storage(inhrelid) AS s WHERE inhparent = root)
+        SELECT reloads || ARRAY(SELECT unnest(c.reloads) FROM children AS c ORDER BY 1),
+            parts || ARRAY(SELECT unnest(c.parts) FROM children AS c ORDER BY 1),
+            NOT EXISTS (SELECT FROM children AS c
+                WHERE NOT c.is_current OR pg_partition_root(inhrelid) IS DISTINCT FROM pg_partition_root(root))
+        INTO reloads, parts, is_current;
     END IF;
-    RETURN ARRAY(
-        WITH RECURSIVE tree (part, file) AS ( -- pg_partition_tree would lock every partition
-            SELECT root::oid, NULL::oid
-            UNION ALL
-            SELECT inhrelid, pg_relation_filenode(inhrelid) FROM tree JOIN pg_inherits ON inhparent = part WHERE file IS NULL
-        )
-        SELECT xact::text::bigint FROM tree JOIN fencelock.truncated ON target = part
-        UNION
-        SELECT -last_file FROM tree, coalesce((SELECT substring(encode(tgargs, 'escape') FROM '^[0-9]+')::bigint
-            FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_truncate' AND file <> part), file::bigint) AS last_file
-        WHERE last_file <> part::bigint
-        ORDER BY 1);
 END $$;
 END $create$;
 
@@ -328,18 +354,22 @@ DECLARE
     guarded record;
     is_missing boolean;
     setting text;
-    reloads bigint[];
+    stored record;
+    changes bigint[] := '{}'; -- the reloads and parts that a new table does not have, for the receipt
     ignored text; -- takes the result of set_config, because PERFORM would run a query in every pass
 BEGIN
     NEW.missing := '{}';
     NEW.reloads := '{}';
-    IF is_first AND current_setting('fencelock_call.announce', true) = 'on' THEN
-        NEW.missing := NULL;
-        RETURN NEW;
+    IF is_first THEN
+        NEW.parts := '{}';
+        IF current_setting('fencelock_call.announce', true) = 'on' THEN
+            NEW.missing := NULL;
+            RETURN NEW;
+        END IF;
     END IF;
 
     FOR guarded IN
-        SELECT target, is_protected, is_tracked, (entry).lock_column, (entry).schema_name, (entry).table_name,
+        SELECT target, target::text AS name, is_protected, is_tracked, (entry).lock_column, (entry).schema_name, (entry).table_name,
             substr(NEW.guard, length((entry).prefix) + 1) AS key,
             target <> (entry).target AS is_unrecorded, target <> (entry).target OR (entry).replaced AS is_replacement
         FROM fencelock.protections()
@@ -361,13 +391,22 @@ BEGIN
             END IF;
         END IF;
 
-        -- This comes after the lookup, which has waited for a TRUNCATE, and keeps the next one out.
-        reloads := fencelock.truncations(guarded.target);
-        IF guarded.is_replacement THEN
-            reloads := reloads || -guarded.target::oid::bigint;
+        IF is_missing IS NULL THEN -- a lookup would have locked the table
+            PERFORM fencelock.lock_table(guarded.target) OR fencelock.lock_table_for_owner(guarded.target);
         END IF;
-        NEW.reloads := NEW.reloads || reloads;
-        IF NOT is_first AND NOT reloads <@ (OLD.reloads || ARRAY[OLD.xact, NEW.xact]::text[]::bigint[]) THEN -- its own do not count
+        stored := fencelock.storage(guarded.target);
+        IF NOT stored.is_current OR guarded.target::text <> guarded.name THEN
+            RAISE serialization_failure USING MESSAGE = concat('fencelock: ', guarded.name, ' has been rewritten or replaced ',
+                'since this transaction began. Repeat the transaction.');
+        ELSIF guarded.is_replacement THEN
+            stored.reloads := stored.reloads || -guarded.target::oid::bigint;
+        END IF;
+        NEW.reloads := NEW.reloads || stored.reloads;
+        NEW.parts := NEW.parts || jsonb_build_object(guarded.name, stored.parts::text, guarded.target::oid, stored.parts::text);
+        IF is_first THEN
+            changes := changes || stored.reloads || array_remove(stored.parts[2:], -stored.parts[1]);
+        ELSIF NOT (stored.reloads <@ (OLD.reloads || ARRAY[OLD.xact, NEW.xact]::text[]::bigint[]) -- its own do not count
+            AND stored.parts @> ((OLD.parts ->> guarded.name)::bigint[] || (OLD.parts ->> guarded.target::oid::text)::bigint[])) THEN
             RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: TRUNCATE, a restore or a copy has replaced the rows of ',
                 guarded.target, ' since an earlier transaction of this holder of lock ', quote_literal(NEW.guard), '. ',
                 'Take the lock again, and read afresh.');
@@ -390,9 +429,9 @@ BEGIN
         END IF;
     END LOOP;
 
-    IF is_first AND (NEW.missing <> '{}' OR NEW.reloads <> '{}') THEN
+    IF is_first AND (NEW.missing <> '{}' OR changes <> '{}') THEN
         NEW.predecessor := concat_ws('.', NEW.predecessor, 'missing', nullif(array_to_string(NEW.missing, '.'), ''),
-            CASE WHEN NEW.reloads <> '{}' THEN 'reloads.' || fencelock.digest(NULL, NEW.reloads::text) END);
+            CASE WHEN changes <> '{}' THEN 'reloads.' || fencelock.digest(NULL, changes::text) END);
     END IF;
     RETURN NEW;
 END $$;
@@ -764,16 +803,20 @@ END $$;
 END $create$;
 
 DO $create$ BEGIN
--- free_columns returns a JSON object with a null for each column that is not protected, or NULL if a protected one is gone.
--- With it, a trigger's condition can blank those columns in both rows, and compare the rest as stored, without naming any column.
--- A domain might refuse the null, so its columns are left to guard_row. It is IMMUTABLE as is_key is.
+-- free_columns returns a JSON object with a null for each column that is not protected. With it, a trigger's condition can blank those
+-- columns in both rows, and compare the rest as stored, without naming any column. A domain might refuse the null, so its columns are
+-- left to guard_row. So is every row if the result is NULL: a protected column is gone, the condition would compute a virtual column,
+-- which can fail, or the writer is a holder, whose updates usually get there anyway. It is IMMUTABLE as is_key is.
 CREATE OR REPLACE FUNCTION fencelock.free_columns(target regclass, columns name[]) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
+    IF current_setting('fencelock_call.inspected_' || target::oid, true) = 'on' THEN
+        RETURN NULL;
+    END IF;
     RETURN (SELECT jsonb_object_agg(attname, NULL::text)
             FILTER (WHERE attname <> ALL (columns) AND (SELECT typtype <> 'd' FROM pg_type WHERE oid = atttypid))
         FROM pg_attribute WHERE attrelid = target AND attnum > 0 AND NOT attisdropped
-        HAVING array_agg(attname) FILTER (WHERE attgenerated <> 'v') @> columns);
+        HAVING array_agg(attname) @> columns AND every(attgenerated <> 'v'));
 END $$;
 END $create$;
 
@@ -872,7 +915,7 @@ END $$;
 END $create$;
 
 DO $create$ BEGIN
--- record_truncation runs after TRUNCATE of a protected table or partition; see truncations. It waits for nobody.
+-- record_truncation runs after TRUNCATE of a protected table or partition; see storage. It waits for nobody.
 CREATE OR REPLACE FUNCTION fencelock.record_truncation() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -907,7 +950,8 @@ DECLARE
     stored_arguments CONSTANT bytea := (
         SELECT string_agg(convert_to(argument, getdatabaseencoding()) || decode('00', 'hex'), '') FROM unnest(arguments) AS argument);
     in_bypass CONSTANT text := 'current_setting(''fencelock_call.bypass'', true) = ''on''';
-    changes_protected CONSTANT text := format('record_image_ne(jsonb_populate_record(OLD, %1$s), jsonb_populate_record(NEW, %1$s))',
+    changes_protected CONSTANT text := format(
+        '%1$s IS NULL OR record_image_ne(jsonb_populate_record(OLD, %1$s), jsonb_populate_record(NEW, %1$s))',
         format('fencelock.free_columns(%L, %L)', target, array_remove(arguments[2:], '')));
     event text;
     condition text;
@@ -944,6 +988,9 @@ BEGIN
     LOOP
         EXECUTE format('CREATE OR REPLACE TRIGGER fencelock_truncate AFTER TRUNCATE ON %s '
             'EXECUTE FUNCTION fencelock.record_truncation(%s)', part, quote_literal(pg_relation_filenode(part)));
+        IF pg_has_role((SELECT relowner FROM pg_class WHERE oid = part), 'USAGE') THEN -- loaders set session_replication_role
+            EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER fencelock_truncate', part);
+        END IF;
     END LOOP;
     PERFORM fencelock.track(target, NULL);
 END $$;
@@ -1122,7 +1169,8 @@ DECLARE
         'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder', 'fencelock.next_token',
         'fencelock.advance_bounded', 'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column',
         'fencelock.track', 'fencelock.track_row', 'fencelock.record_protection', 'fencelock.announce', 'fencelock.protections',
-        'fencelock.is_missing', 'fencelock.is_missing_for_owner', 'fencelock.truncations', 'fencelock.record_truncation'];
+        'fencelock.is_missing', 'fencelock.is_missing_for_owner', 'fencelock.lock_table', 'fencelock.lock_table_for_owner',
+        'fencelock.storage', 'fencelock.record_truncation'];
     for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass', 'fencelock.refuse_autocommit',
         'fencelock.refuse_strangers', 'fencelock.keep_installed', 'fencelock.inspect_tables', 'fencelock.require_inspection',
         'fencelock.protected_root'];
