@@ -19,6 +19,7 @@ func sqliteProtection(p Protection) ([]string, error) {
 		"SELECT 1 FROM fencelock_protected, (" + p.selectColumns(SQLite) + ")", // SQLite does not check the names in a trigger
 		"SAVEPOINT fencelock_protect",
 	}
+	statements = append(statements, sqliteRetireAll(p)...)
 	statements = append(statements, sqliteUnprotection(p.Table)...)
 	statements = append(statements, fmt.Sprintf(sqliteRegister, p.Table, p.Column))
 
@@ -80,14 +81,31 @@ BEGIN
     INSERT INTO fencelock_inserted SELECT substr(%[4]s, -2), 1 WHERE %[4]s IS NOT NULL;
 END`
 
+// sqliteRetireAll returns the statements that retire the holders of a table that has lost its triggers, because anybody may have
+// written to it since. They do what sqliteRetire does, for every row.
+func sqliteRetireAll(p Protection) []string {
+	lost := fmt.Sprintf(`(EXISTS (SELECT 1 FROM fencelock_protected WHERE name = '%[1]s')
+        OR EXISTS (SELECT 1 FROM sqlite_master WHERE name = '%[2]s' COLLATE NOCASE))
+    AND NOT EXISTS (SELECT 1 FROM sqlite_master WHERE tbl_name = '%[1]s' COLLATE NOCASE AND type = 'trigger' AND name GLOB 'fencelock_*')`,
+		p.Table, triggerName(p.Table, "watch"))
+	return []string{
+		fmt.Sprintf("UPDATE fencelock_fence SET stem = 'retired', passes = passes + 1\nWHERE %s AND %s", sqliteGuards(p, "guard"), lost),
+		fmt.Sprintf("INSERT INTO fencelock_inserted SELECT DISTINCT substr(%[1]s, -2), 1 FROM %[2]s AS t\nWHERE %[1]s IS NOT NULL AND %[3]s",
+			sqliteLock(p, "t"), SQLite.quote(p.Table), lost),
+	}
+}
+
+// sqliteGuards returns the condition that a lock guards the table, or one of its rows.
+func sqliteGuards(p Protection, lock string) string {
+	if p.Column == "" {
+		return lock + " = '" + p.Guard + "'"
+	}
+	return fmt.Sprintf("substr(%s, 1, length('%[2]s')) = '%[2]s'", lock, p.Guard)
+}
+
 // sqliteWatch returns the trigger that refuses to pass the fence of a table's lock if the table exists, but has none of
 // its triggers. It is on the table of fences, so it outlasts a migration that rebuilds the protected table.
 func sqliteWatch(p Protection) string {
-	guardsTable := "NEW.guard = '" + p.Guard + "'"
-	if p.Column != "" {
-		guardsTable = fmt.Sprintf("substr(NEW.guard, 1, length('%[1]s')) = '%[1]s'", p.Guard)
-	}
-
 	const format = `CREATE TRIGGER %s BEFORE INSERT ON fencelock_fence
 WHEN %s
 BEGIN
@@ -95,7 +113,7 @@ BEGIN
     WHERE (SELECT max(type = 'table') AND NOT max(type = 'trigger' AND name GLOB 'fencelock_*')
         FROM sqlite_master WHERE tbl_name = '%[3]s' COLLATE NOCASE);
 END`
-	return fmt.Sprintf(format, SQLite.quote(triggerName(p.Table, "watch")), guardsTable, p.Table)
+	return fmt.Sprintf(format, SQLite.quote(triggerName(p.Table, "watch")), sqliteGuards(p, "NEW.guard"), p.Table)
 }
 
 // sqliteNotEntered returns the condition that the writer has not entered the fence of a row's lock.

@@ -1,10 +1,13 @@
 package sqlfence_test
 
 import (
+	"database/sql"
+	"errors"
 	"os/exec"
 	"strings"
 	"testing"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -45,6 +48,26 @@ func TestRestoresOfSQLite(t *testing.T) {
 			load(b, ".dump")
 			load(b, ".dump accounts", "DROP TABLE accounts;")
 			wantToldToProtect(b)
+		},
+		"one table over itself, under holders": func(b *bank) {
+			load(b, ".dump")
+			b.wantAdmitted(b.do(40, findAccount))
+			other := fencing.Sequencer{Lock: "accounts/77", Token: 40} // its only pass is rolled back
+			pass := func() error {
+				tx := b.begin(b.T, sql.LevelDefault)
+				return errors.Join(b.fence.Advance(fencing.NewContext(b.Context(), other), tx, other.Lock), tx.Rollback())
+			}
+			b.wantAdmitted(pass())
+
+			load(b, ".dump accounts", "DROP TABLE accounts;")
+			b.exec(b, openAccount, "INSERT INTO accounts (id) VALUES (77)")
+			b.protect(balances())
+			b.wantRetired(b.do(40, b.saveTen()))
+			b.wantRetired(pass())
+
+			b.wantAdmitted(b.do(41, "DELETE FROM accounts WHERE id = 42"))
+			b.protect(balances())
+			b.wantAdmitted(b.do(41))
 		},
 		"all tables but one": func(b *bank) {
 			load(b, ".dump accounts fencelock_installation fencelock_fence fencelock_floor fencelock_protected fencelock_inserted")
