@@ -303,3 +303,16 @@ func TestMigration(t *testing.T) {
 		m.wantOldInstallerRefused()
 	})
 }
+
+// A holder has found its row missing. The table is then replaced by a copy that has the row, and the last release protects that.
+func TestMigrationKeepsAnInsertIntoACopy(t *testing.T) {
+	m := newMigration(t, sqlfence.PostgreSQL, lastRelease)
+	pass := m.call("advance", "'accounts/7', 33")
+	require.NoError(t, m.runScript("BEGIN", pass, "COMMIT",
+		"CREATE TABLE copy (LIKE accounts INCLUDING ALL)", "DROP TABLE accounts", "ALTER TABLE copy RENAME TO accounts",
+		"INSERT INTO accounts (id) VALUES ('7')"))
+	require.NoError(t, m.runScript(m.recorded.Protect...))
+
+	m.takeAll(m.stepsOfAProgram())
+	wantMessage(t, m.runScript("BEGIN", pass), "FL006")
+}
