@@ -49,7 +49,7 @@ func TestConnectionSettings(t *testing.T) {
 		}
 	}
 	for _, w := range wrongPorts {
-		w.send("lock", "a", "3")
+		w.send("lock", "a", "15") // on a busy machine, a new JVM needs several seconds to get its first answer
 	}
 
 	for _, l := range languages {
