@@ -13,7 +13,7 @@ import (
 //go:embed schema/*.sql
 var schemas embed.FS
 
-// schemaVersion is the version that the files in schema install.
+// schemaVersion is the version that the files in schema install. It has to rise with the first change to them after a release.
 const schemaVersion = 2
 
 // Grant allows a PostgreSQL role and its members to pass the fence.
