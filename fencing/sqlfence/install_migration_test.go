@@ -34,6 +34,16 @@ var releasedProtections = []sqlfence.Protection{
 	{Table: "settings", Guard: "settings"},
 }
 
+// recording has the statements of a release.
+type recording struct{ Install, Protect []string }
+
+func readRecording(t *testing.T, dialect sqlfence.Dialect, release string) (r recording) {
+	file := require.Must(os.Open(fmt.Sprintf("testdata/releases/%s-%s.json.gz", release, dialect)))(t)
+	defer file.Close()
+	require.NoError(t, json.NewDecoder(require.Must(gzip.NewReader(file))(t)).Decode(&r))
+	return r
+}
+
 // migration is a database with the tables of releasedProtections, each of which has the row 1.
 type migration struct {
 	*database // as the fence's owner
@@ -41,7 +51,7 @@ type migration struct {
 	fence     *sqlfence.Fence
 
 	release  string
-	recorded struct{ Install, Protect []string }
+	recorded recording
 	app      *database // may pass the fence
 	admin    *database // may also bypass it, in PostgreSQL
 }
@@ -71,11 +81,7 @@ func newUnfencedMigration(t *testing.T, dialect sqlfence.Dialect) *migration {
 // newMigration returns a database as a release has left it. The floor of "pruned/" is 50.
 func newMigration(t *testing.T, dialect sqlfence.Dialect, release string) *migration {
 	m := newUnfencedMigration(t, dialect)
-	m.release = release
-
-	file := require.Must(os.Open(fmt.Sprintf("testdata/releases/%s-%s.json.gz", release, dialect)))(t)
-	defer file.Close()
-	require.NoError(t, json.NewDecoder(require.Must(gzip.NewReader(file))(t)).Decode(&m.recorded))
+	m.release, m.recorded = release, readRecording(t, dialect, release)
 	require.NoError(t, m.runScript(slices.Concat(m.recorded.Install, m.recorded.Protect)...))
 	m.exec(t, m.call("prune", "'pruned/', 50"))
 	return m
@@ -315,4 +321,20 @@ func TestMigrationKeepsAnInsertIntoACopy(t *testing.T) {
 
 	m.takeAll(m.stepsOfAProgram())
 	wantMessage(t, m.runScript("BEGIN", pass), "FL006")
+}
+
+// Under the same version, the last release's installer could put its own schema back.
+func TestChangedSchemaHasANewVersion(t *testing.T) {
+	version := regexp.MustCompile(`The fence of fencelock, version \d+`)
+	for dialect, grants := range map[sqlfence.Dialect][]sqlfence.Grant{
+		sqlfence.PostgreSQL: {{Role: "released_app"}, {Role: "released_admin", Bypass: true}},
+		sqlfence.MySQL:      nil,
+		sqlfence.SQLite:     nil,
+	} {
+		released := strings.Join(readRecording(t, dialect, lastRelease).Install, ";")
+		current := strings.Join(require.Must(newFence(t, sqlfence.Config{Dialect: dialect}).InstallSQL(grants...))(t), ";")
+		if current != released && version.FindString(current) == version.FindString(released) {
+			t.Errorf("%s: the schema has changed since %s, but not its version", dialect, lastRelease)
+		}
+	}
 }
