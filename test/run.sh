@@ -100,7 +100,7 @@ run_system() {
 	files=$(test_files . ./... | grep -Ev '/test/(faults/(protocol|sim)|release/deploy)/[^/]*$')
 	select_tests system "$files"
 	compile . "${chosen[@]}"
-	go_test . -p 3 -run "$names" "${chosen[@]}"
+	go_test . -p 3 -timeout 40m -run "$names" "${chosen[@]}"
 
 	# The containers run alone. They share one cgroup, which may get no more processor time than a single thread outside
 	# it. So the dozens of busy threads in the clients' tests would starve their members.

@@ -28,14 +28,12 @@ func TestPython(t *testing.T) {
 		shares[i%len(shares)] = append(shares[i%len(shares)], file)
 	}
 
-	var wg sync.WaitGroup
 	for i, files := range shares {
-		args := append([]string{"-m", "pytest", "-p", "no:cacheprovider"}, files...)
-		wg.Go(func() {
-			t.Run(strconv.Itoa(i), func(t *testing.T) { runIn(t, pythonDir, sharedRig(t).variables(), python, args...) })
+		t.Run(strconv.Itoa(i), func(t *testing.T) {
+			t.Parallel()
+			runIn(t, pythonDir, sharedRig(t).variables(), python, append([]string{"-m", "pytest", "-p", "no:cacheprovider"}, files...)...)
 		})
 	}
-	wg.Wait()
 }
 
 // wheel records the result of installing the Python client, which happens only once.
