@@ -164,11 +164,37 @@ func TestReplacedPartitionRetiresHolders(t *testing.T) {
 
 	b.exec(t, "CREATE TABLE loaded (LIKE accounts INCLUDING ALL)", "INSERT INTO loaded (id, balance) VALUES (42, 100)")
 	b.wantReloadKept("ALTER TABLE accounts DETACH PARTITION early", "ALTER TABLE accounts ATTACH PARTITION loaded DEFAULT")
+	b.wantReloadKept("ALTER TABLE accounts DETACH PARTITION loaded", "UPDATE loaded SET balance = 100",
+		"ALTER TABLE accounts ATTACH PARTITION loaded DEFAULT")
 
 	token := b.startWithAccount()
 	b.wantAdmitted(b.do(token, findAccount))
 	b.exec(t, "TRUNCATE early", "ALTER TABLE accounts ATTACH PARTITION early FOR VALUES FROM (100) TO (200)")
 	b.wantAdmitted(b.do(token, debit))
+}
+
+// Each tenant has a lock and a partition.
+func TestHoldersLookAfterTheirOwnPartitions(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts, "CREATE TABLE events (tenant INT) PARTITION BY LIST (tenant)")
+	create := func(tenant int) string {
+		return fmt.Sprintf("CREATE TABLE events_%d PARTITION OF events FOR VALUES IN (%[1]d)", tenant)
+	}
+	pass := func(tenant int) string { return b.call("advance", fmt.Sprintf("'events/%d', 33", tenant)) }
+	b.exec(t, create(1), create(2))
+	b.protect(sqlfence.Protection{Table: "events", Guard: "events/", Column: "tenant"})
+
+	first, second := b.begin(t, sql.LevelDefault), b.begin(t, sql.LevelDefault)
+	require.NoError(t, errors.Join(execAll(pass(1))(first), execAll(pass(2))(second)))
+	wantMessage(t, b.unfenced("LOCK events_1 NOWAIT"), "55P03")
+	require.NoError(t, execAll("LOCK events_1 NOWAIT", "TRUNCATE events_1")(first))
+	require.NoError(t, errors.Join(first.Commit(), second.Commit()))
+
+	b.exec(t, create(3))
+	for _, work := range []string{"TRUNCATE events_3", "ALTER TABLE events DETACH PARTITION events_3", "DROP TABLE events_2", "SELECT"} {
+		b.wantAdmitted(b.unfenced(pass(3), work))
+	}
+	b.exec(t, "DROP TABLE events_1")
+	wantMessage(t, b.unfenced(pass(3)), "FL006")
 }
 
 func TestReplacedTableRetiresHolders(t *testing.T) {

@@ -287,9 +287,20 @@ END $$;
 CREATE OR REPLACE FUNCTION fencelock.lock_table_for_owner(target regclass) RETURNS boolean
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ SELECT fencelock.lock_table(target) $$;
 
--- storage returns a table's reloads, which are the transactions that have truncated it, and its parts, which are the OIDs of the
--- table and its partitions. Where no trigger records TRUNCATE, the file's number, negated, is a part too, so VACUUM FULL counts.
--- A trigger that is added later keeps that number as its argument. is_current is false if the snapshot is too old to show all this.
+-- lock_partitions is lock_table for only those partitions that can have a lock's rows. Planning a query locks them.
+CREATE OR REPLACE FUNCTION fencelock.lock_partitions(target regclass, lock_column name, key text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+BEGIN
+    EXECUTE format('EXPLAIN SELECT FROM %s WHERE %I = %L', target, lock_column, key);
+    RETURN true;
+EXCEPTION WHEN data_exception OR syntax_error_or_access_rule_violation THEN
+    RETURN false;
+END $$;
+
+-- storage returns a table's reloads, which are the transactions that have truncated it, and its parts. Those are the table's OID,
+-- and for each partition that of its trigger, which is new whenever the partition is attached. Where no trigger records TRUNCATE,
+-- the file's number, negated, is a part too, so VACUUM FULL counts. A trigger that is added later keeps that number as its argument.
+-- is_current is false if the snapshot is too old to show all this.
 CREATE OR REPLACE FUNCTION fencelock.storage(root oid, OUT reloads bigint[], OUT parts bigint[], OUT is_current boolean)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -300,12 +311,22 @@ BEGIN
     INTO reloads, parts, is_current FROM pg_class WHERE oid = root;
 
     IF parts[2] = 0 THEN -- it is partitioned; pg_partition_tree would lock every partition
-        WITH children AS MATERIALIZED (SELECT inhrelid, s.* FROM pg_inherits, fencelock.storage(inhrelid) AS s WHERE inhparent = root)
-        SELECT reloads || ARRAY(SELECT unnest(c.reloads) FROM children AS c ORDER BY 1),
-            parts || ARRAY(SELECT unnest(c.parts) FROM children AS c ORDER BY 1),
-            NOT EXISTS (SELECT FROM children AS c
-                WHERE NOT c.is_current OR pg_partition_root(inhrelid) IS DISTINCT FROM pg_partition_root(root))
-        INTO reloads, parts, is_current;
+        WITH RECURSIVE tree (part) AS (
+            SELECT inhrelid FROM pg_inherits WHERE inhparent = root
+            UNION ALL
+            SELECT unnest(ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = part)) FROM tree WHERE pg_relation_filenode(part) IS NULL
+        ), partitions AS (
+            SELECT part, (SELECT relfilenode FROM pg_class WHERE oid = part) AS file,
+                (SELECT oid FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_update') AS attachment,
+                (SELECT nullif(split_part(encode(tgargs, 'escape'), chr(92), 1), '')::bigint
+                    FROM pg_trigger WHERE tgrelid = part AND tgname = 'fencelock_truncate') AS first_file
+            FROM tree ORDER BY part
+        )
+        SELECT reloads || ARRAY(SELECT xact::text::bigint FROM fencelock.truncated WHERE target IN (TABLE tree) ORDER BY 1),
+            parts || array_agg(coalesce(attachment, part)::bigint) || array_agg(-coalesce(first_file, file::bigint)),
+            bool_and(file = coalesce(pg_relation_filenode(part), 0)
+                AND pg_partition_root(part) IS NOT DISTINCT FROM (SELECT pg_partition_root(root))) IS NOT FALSE
+        INTO reloads, parts, is_current FROM partitions;
     END IF;
 END $$;
 
@@ -356,9 +377,14 @@ BEGIN
         END IF;
 
         IF is_missing IS NULL THEN -- a lookup would have locked the table
-            PERFORM fencelock.lock_table(guarded.target) OR fencelock.lock_table_for_owner(guarded.target);
+            PERFORM pg_relation_filenode(guarded.target) IS NULL AND guarded.lock_column <> ''
+                    AND fencelock.lock_partitions(guarded.target, guarded.lock_column, guarded.key)
+                OR fencelock.lock_table(guarded.target) OR fencelock.lock_table_for_owner(guarded.target);
         END IF;
         stored := fencelock.storage(guarded.target);
+        IF stored.parts[2] = 0 THEN
+            ignored := set_config('fencelock_call.partitioned', 'on', true); -- see accept_own_parts
+        END IF;
         IF NOT stored.is_current OR guarded.target::text <> guarded.name THEN
             RAISE serialization_failure USING MESSAGE = concat('fencelock: ', guarded.name, ' has been rewritten or replaced ',
                 'since this transaction began. Repeat the transaction.');
@@ -398,6 +424,29 @@ BEGIN
             CASE WHEN changes <> '{}' THEN 'reloads.' || fencelock.digest(NULL, changes::text) END);
     END IF;
     RETURN NEW;
+END $$;
+
+-- accept_own_parts runs during the commit of a pass that has found a partitioned table. The pass has locked the partitions that can
+-- have the lock's rows, so it is the holder who has dropped, detached or truncated any of those since. That must not retire it.
+CREATE OR REPLACE FUNCTION fencelock.accept_own_parts() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    seen record;
+    present text;
+BEGIN
+    IF current_setting('track_counts')::boolean
+        AND pg_stat_get_xact_tuples_updated('pg_class'::regclass) + pg_stat_get_xact_tuples_deleted('pg_class'::regclass) = 0 THEN
+        RETURN NULL; -- this transaction has changed no table's definition or file
+    END IF;
+    FOR seen IN SELECT value, (value::bigint[])[1] AS root, array_agg(key) AS keys FROM jsonb_each_text(NEW.parts) GROUP BY value LOOP
+        CONTINUE WHEN current_setting('fencelock_call.inspected_' || seen.root, true) IS DISTINCT FROM 'on';
+        present := (fencelock.storage(seen.root::oid)).parts;
+        IF present <> seen.value THEN
+            UPDATE fencelock.fence SET parts = parts || (SELECT jsonb_object_agg(key, present) FROM unnest(seen.keys) AS key)
+            WHERE guard = NEW.guard;
+        END IF;
+    END LOOP;
+    RETURN NULL;
 END $$;
 
 -- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
@@ -593,6 +642,11 @@ BEGIN
         CREATE TRIGGER inspect_tables BEFORE UPDATE ON fencelock.fence FOR EACH ROW
         WHEN ((NEW.passes > OLD.passes OR OLD.predecessor = '') AND NEW.predecessor <> 'bypass')
         EXECUTE FUNCTION fencelock.inspect_tables();
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'accept_own_parts') THEN
+        CREATE CONSTRAINT TRIGGER accept_own_parts AFTER UPDATE ON fencelock.fence INITIALLY DEFERRED FOR EACH ROW
+        WHEN (current_setting('fencelock_call.partitioned', true) = 'on' AND (NEW.passes > OLD.passes OR OLD.predecessor = ''))
+        EXECUTE FUNCTION fencelock.accept_own_parts();
     END IF;
     IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'refuse_autocommit') THEN
         CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT OR UPDATE ON fencelock.fence
@@ -1089,10 +1143,10 @@ DECLARE
         'fencelock.advance_bounded', 'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column',
         'fencelock.track', 'fencelock.track_row', 'fencelock.record_protection', 'fencelock.announce', 'fencelock.protections',
         'fencelock.is_missing', 'fencelock.is_missing_for_owner', 'fencelock.lock_table', 'fencelock.lock_table_for_owner',
-        'fencelock.storage', 'fencelock.record_truncation'];
+        'fencelock.lock_partitions', 'fencelock.storage', 'fencelock.record_truncation'];
     for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass', 'fencelock.refuse_autocommit',
         'fencelock.refuse_strangers', 'fencelock.keep_installed', 'fencelock.inspect_tables', 'fencelock.require_inspection',
-        'fencelock.protected_root'];
+        'fencelock.protected_root', 'fencelock.accept_own_parts'];
     for_all CONSTANT regproc[] := ARRAY['fencelock.is_key', 'fencelock.is_hidden', 'fencelock.free_columns'];
     fence_owner CONSTANT regrole := (SELECT relowner FROM pg_class WHERE oid = 'fencelock.fence'::regclass);
     added text;
