@@ -82,9 +82,10 @@ const (
 
 // CREATE TRIGGER locks the whole table, even if the trigger exists, so in MariaDB the statement checks for the
 // trigger first. MySQL cannot do that: it has no IF outside procedures, and cannot create triggers inside them.
+// It stores the skipped comment as a part of the trigger, so that text has to stay as installed fences have it.
 const createsMissingTrigger = `/*!80000 $0 */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
-    EXECUTE IMMEDIATE '$0';
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
 END IF */`
 
 // inOwnMode returns statements that run in an SQL mode of their own. Procedures and triggers keep the mode

@@ -66,7 +66,7 @@ SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5$$
 /*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
 SET NEW.writer = CONNECTION_ID() */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_insert') THEN
-    EXECUTE IMMEDIATE 'CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
 SET NEW.writer = CONNECTION_ID()';
 END IF */$$
 
@@ -77,7 +77,7 @@ SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5$$
 /*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
 SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID()) */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_update') THEN
-    EXECUTE IMMEDIATE 'CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
 SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID())';
 END IF */$$
 
