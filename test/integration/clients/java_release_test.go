@@ -20,5 +20,5 @@ func TestJavaMigratesTheFence(t *testing.T) {
 	runIn(t, dir, nil, "tar", "-xf", archive)
 
 	variables := append(sharedRig(t).variables(), workers.MavenOptions(), "TEST_OLD_RESOURCES="+dir)
-	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "--projects", "fencelock", "test", "-Dtest=UpgradeTest")
+	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "--projects", "fencelock", "test", "-Dtest=FenceUpgrade")
 }

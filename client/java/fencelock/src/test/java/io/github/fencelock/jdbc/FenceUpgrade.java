@@ -20,7 +20,6 @@ import liquibase.resource.DirectoryResourceAccessor;
 import liquibase.resource.ResourceAccessor;
 import org.flywaydb.core.Flyway;
 import org.junit.jupiter.api.BeforeAll;
-import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.parallel.Execution;
 import org.junit.jupiter.api.parallel.ExecutionMode;
@@ -30,12 +29,12 @@ import org.junit.jupiter.params.provider.EnumSource;
 /**
  * Flyway and Liquibase take a database from the files of a jar with version 1 of the fence to those of this jar.
  *
- * <p>TestJavaMigratesTheFence in test/integration/clients takes that jar's resources from Git, and runs this test.
+ * <p>TestJavaMigratesTheFence in test/integration/clients takes that jar's resources from Git, and runs this class.
+ * Its name does not end with Test, so Maven leaves it out of other runs.
  */
-@EnabledIfEnvironmentVariable(named = UpgradeTest.OLD_RESOURCES, matches = ".+")
 @Execution(ExecutionMode.SAME_THREAD) // Liquibase has global state
-class UpgradeTest {
-    static final String OLD_RESOURCES = "TEST_OLD_RESOURCES";
+class FenceUpgrade {
+    private static final String OLD_RESOURCES = "TEST_OLD_RESOURCES";
 
     private static final String WITHDRAW = "UPDATE accounts SET balance = balance - 10";
 
