@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -76,12 +77,14 @@ func (a asker) askAt(ctx context.Context, url string) Heard {
 		return Heard{Answer: &answer}
 	}
 
-	etcd, list, err := a.get(ctx, url+"/members")
+	etcd, list, err := a.get(ctx, url+MembersPath)
 	if err != nil {
 		return Heard{Err: err}
 	}
 	if id := etcd.Header.Get("X-Etcd-Cluster-ID"); id != "" {
-		return runningAt(id, list)
+		h := runningAt(id, list)
+		h.Quota, _ = strconv.ParseInt(etcd.Header.Get(quotaHeader), 10, 64) // 0 without the header
+		return h
 	}
 	return Heard{Err: fmt.Errorf("something other than fencelock answers there (HTTP status %d); correct --peers, or free that port",
 		resp.StatusCode)}

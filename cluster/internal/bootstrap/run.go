@@ -45,7 +45,7 @@ type Config struct {
 // Run answers and queries the other members until they agree. It returns the decision
 // under which etcd can start; the peer addresses are free again by then. Run returns an
 // error if the start is refused, or if ctx ends, in which case the error names the
-// missing peers. ErrExpected means that etcd can start as a new member of a running
+// missing peers. An [ExpectedError] means that etcd can start as a new member of a running
 // cluster.
 func Run(ctx context.Context, cfg Config) (Decision, error) {
 	cfg.Self.Protocol = protocol
@@ -93,7 +93,7 @@ func (r *run) until(ctx context.Context) error {
 		case Start:
 			return nil
 		case Join:
-			return ErrExpected
+			return &ExpectedError{Quotas: quotasOf(heard)}
 		case Refuse:
 			for range linger {
 				wait.Sleep(ctx, interval)
