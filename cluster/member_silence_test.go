@@ -43,12 +43,13 @@ type peerProxy struct {
 
 	handshakes, probes, renewals atomic.Int64
 
-	mu    sync.Mutex
-	polls map[string]int // by connection
+	mu        sync.Mutex
+	polls     map[string]int // by connection
+	renewedOn map[string]int // the same for renewals
 }
 
-func startPeerProxy(t *testing.T, target string, files cluster.TLS) (p *peerProxy, address string) {
-	p = &peerProxy{polls: map[string]int{}}
+func startPeerProxy(t *testing.T, target string, files cluster.TLS, protocols []string) (p *peerProxy, address string) {
+	p = &peerProxy{polls: map[string]int{}, renewedOn: map[string]int{}}
 	p.useCertificate(t, files)
 
 	info := transport.TLSInfo{CertFile: files.CertFile, KeyFile: files.KeyFile, TrustedCAFile: files.CAFile}
@@ -64,7 +65,7 @@ func startPeerProxy(t *testing.T, target string, files cluster.TLS) (p *peerProx
 	server.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		p.handshakes.Add(1)
 		if certificate := p.certificate.Load(); certificate != nil {
-			return &tls.Config{Certificates: []tls.Certificate{*certificate}}, nil
+			return &tls.Config{Certificates: []tls.Certificate{*certificate}, NextProtos: protocols}, nil
 		}
 		<-t.Context().Done()
 		return nil, t.Context().Err()
@@ -95,6 +96,9 @@ func (p *peerProxy) intercept(r *http.Request) {
 		p.probes.Add(1)
 		wait.Sleep(r.Context(), time.Duration(p.delay.Load()))
 	case r.URL.Path == leasehttp.LeasePrefix:
+		p.mu.Lock()
+		p.renewedOn[r.RemoteAddr]++
+		p.mu.Unlock()
 		p.renewals.Add(1)
 		if p.holdRenewals.Load() {
 			_, _ = io.Copy(io.Discard, r.Body) // the server notices a closed connection only after the body
@@ -141,6 +145,10 @@ type polledCluster struct {
 }
 
 func startPolledCluster(t *testing.T, members int) *polledCluster {
+	return startPolledClusterSpeaking(t, members, "h2", "http/1.1")
+}
+
+func startPolledClusterSpeaking(t *testing.T, members int, protocols ...string) *polledCluster {
 	files := peerFiles(newCertFiles(t))
 	core, warnings := observer.New(zap.WarnLevel)
 
@@ -150,7 +158,7 @@ func startPolledCluster(t *testing.T, members int) *polledCluster {
 		Election: slowElection,
 		Edit: func(i int, cfg *cluster.Config) {
 			var address string
-			c.proxies[i], address = startPeerProxy(t, cfg.ListenPeer[0], files)
+			c.proxies[i], address = startPeerProxy(t, cfg.ListenPeer[0], files, protocols)
 			cfg.InitialCluster[cfg.Name] = []string{address} // all members share this map
 			cfg.PeerTLS = files
 			cfg.Logger = zap.New(core)
@@ -246,10 +254,11 @@ func TestSilentLeaderIsReplaced(t *testing.T) {
 	c.awaitSuccessor(t, c.holdPolls)
 }
 
-// Renewals get stuck on all open connections, so that the followers' next polls are never even sent.
+// Renewals get stuck on all open connections, so that the followers' next polls are never even sent. That needs HTTP/1, which
+// members speak without TLS.
 func TestSilentLeaderIsReplacedUnderRenewals(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t, 3)
+	c := startPolledClusterSpeaking(t, 3, "http/1.1")
 
 	first, second := c.MemberClient(t, c.followers[0]), c.MemberClient(t, c.followers[1])
 	c.proxy.holdRenewals.Store(true)

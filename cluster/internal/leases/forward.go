@@ -16,10 +16,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// A follower forwards each renewal to the leader in an HTTP request, which occupies a connection until it completes.
-// After an election, half of all clients may renew at one follower at once. If each renewal opened a connection, the
-// TLS handshakes would cost twenty times as much as the renewals do. So a follower has a fixed number of slots, and a
-// renewal must hold one while it is forwarded.
+// A follower forwards each renewal to the leader in an HTTP request. Until that completes, it occupies one of the 250
+// streams of their connection, or without TLS a whole connection. After an election, half of all clients may renew at
+// one follower at once, which would open thousands of connections, or leave no stream for the follower's polls. So a
+// follower has a fixed number of slots, and a renewal must hold one while it is forwarded.
 //
 // A forwarded renewal can get stuck in three ways, none of which may block the other renewals:
 //

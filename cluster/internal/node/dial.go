@@ -44,6 +44,20 @@ func newPeerTransport(addresses *lookup.Cache, tls transport.TLSInfo, dialTimeou
 	return t, nil
 }
 
+// multiplex makes a transport with TLS send all requests to a peer over one connection, with HTTP/2.
+//
+// In HTTP/1, each request in flight needs a connection, and canceling it closes that. But clients duplicate their renewals at
+// the followers just when the leader is late, and cancel most of the duplicates. Each would cost the leader a handshake, and
+// make it later still. Without TLS, a connection costs little, and the peers speak only HTTP/1.
+//
+// A request that times out does not close a shared connection. So pings replace one that has gone silent, by the time that a
+// poll on it fails. Until then, clients renew through other members, and a leader needs only a majority for its polls.
+func multiplex(t *http.Transport, election time.Duration) {
+	t.ForceAttemptHTTP2 = true
+	t.MaxConnsPerHost = 1 // otherwise all requests dial until the first handshake is over
+	t.HTTP2 = &http.HTTP2Config{SendPingTimeout: election, PingTimeout: (pollElections - 1) * election}
+}
+
 // NewPeerTransport is like PeerTransport, but returns a transport with connections of its own, which the caller must close.
 func (n *Node) NewPeerTransport() (*http.Transport, error) {
 	return newPeerTransport(n.addresses, n.Server.Cfg.PeerTLSInfo, n.Server.Cfg.PeerDialTimeout())

@@ -103,7 +103,7 @@ func (p poller) leadsIn(ctx context.Context, term uint64) bool {
 }
 
 // majority asks all voters, and reports whether the answers of a majority satisfy yes. It returns as soon as that is decided.
-// The other requests keep running, because canceling a request would close its connection.
+// The other requests keep running, because without TLS, canceling a request would close its connection.
 func (p poller) majority(ctx context.Context, yes func(answer) bool) bool {
 	type vote struct {
 		member uint64

@@ -16,8 +16,8 @@ import (
 // A distant or steadily busy leader is therefore not silent, and neither is one that cannot be polled at all, for
 // example because a firewall is in the way or a certificate has expired.
 //
-// The wait for a connection counts too. Under a large fleet, renewals get stuck on all the open connections to a dead
-// leader before the next poll is due.
+// The wait for a connection counts too. Without TLS, the renewals of a large fleet get stuck on all the open connections
+// to a dead leader before the next poll is due.
 
 const (
 	// pollRoundTrips is how many round trips a poll takes on a new connection: one each for TCP, TLS and HTTP.
