@@ -39,7 +39,9 @@ func (m *Member) startMonitor() error {
 		Name: "fencelock_log_lines_dropped_total",
 		Help: "Lines that were dropped because the log was not read fast enough.",
 	}, func() float64 { return float64(logqueue.Of(m.log).Dropped()) })
-	metrics := []prometheus.Collector{monitor.NewCollector(m.stats), m.expiry, m.breaks, m.local.handled, dropped, buildInfo()}
+	metrics := []prometheus.Collector{
+		monitor.NewCollector(m.stats), monitor.DiskFree(m.dir.Path()), m.expiry, m.breaks, m.local.handled, dropped, buildInfo(),
+	}
 	if m.recorder != nil {
 		metrics = append(metrics, m.recorder.Metric())
 	}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/fencelock/fencelock/cluster/internal/disk"
 	"github.com/fencelock/fencelock/internal/version"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -19,7 +21,8 @@ func logVersion(log *zap.Logger) {
 	log.Info("starting fencelock", zap.String("version", version.String()), zap.String("etcd_version", etcd.Version))
 }
 
-// reportSelf is an interceptor that adds the headers [keys.MemberVersion] and [keys.MemberTiming] to some responses.
+// reportSelf is an interceptor that adds the headers [keys.MemberVersion], [keys.MemberTiming] and [keys.MemberDiskFree]
+// to some responses.
 func (m *Member) reportSelf(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	resp, err := next(ctx, req)
 	if err != nil {
@@ -29,6 +32,11 @@ func (m *Member) reportSelf(ctx context.Context, req any, _ *grpc.UnaryServerInf
 	switch req.(type) {
 	case *pb.StatusRequest, *pb.LeaseGrantRequest:
 		header := metadata.Pairs(keys.MemberVersion, version.String(), keys.MemberTiming, m.cfg.timing())
+		if _, status := req.(*pb.StatusRequest); status {
+			if free, known := disk.Free(m.dir.Path()); known {
+				header.Set(keys.MemberDiskFree, strconv.FormatInt(free, 10))
+			}
+		}
 		_ = grpc.SetHeader(ctx, header) // fails only if the caller has left
 	}
 	return resp, nil

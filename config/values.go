@@ -122,13 +122,6 @@ func durationText(d time.Duration) string {
 	return d.String()
 }
 
-func sizeText(bytes int64) string {
-	if bytes%(1<<30) == 0 {
-		return fmt.Sprintf("%dGiB", bytes>>30)
-	}
-	return strconv.FormatInt(bytes, 10)
-}
-
 func parseInterval(text string) (time.Duration, error) {
 	if text == off {
 		return -1, nil

@@ -78,6 +78,15 @@ groups:
           summary: "Member {{ $labels.instance }} is using more than 80% of its quota"
           description: "Run 'fencelock store usage' to see what is using the space. Purge what you no longer need, or raise --quota on every member."
           runbook: "docs/operations/runbook.md#when-the-store-is-full"
+      # A member needs room for its log, and for a second copy of its database. "fencelock status" warns by the same rule.
+      - alert: FencelockDiskFilling
+        expr: fencelock_disk_free_bytes < etcd_mvcc_db_total_size_in_bytes + 512 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of member {{ $labels.instance }} is nearly full"
+          description: "The member exits if its disk fills up. Delete other files on the volume of its data directory, or enlarge that volume."
+          runbook: "docs/operations/runbook.md#a-disk-is-nearly-full"
       - alert: FencelockManyElections
         # The median of the members, because one with a bad link counts a change each time it finds the same leader again.
         expr: quantile without (instance) (0.5, increase(etcd_server_leader_changes_seen_total{job="fencelock"}[15m])) > 5

@@ -211,6 +211,25 @@ tests:
               summary: "Member a:2381 is using more than 80% of its quota"
               description: "Run 'fencelock store usage' to see what is using the space. Purge what you no longer need, or raise --quota on every member."
               runbook: "docs/operations/runbook.md#when-the-store-is-full"
+  - name: FencelockDiskFilling
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_disk_free_bytes{job="fencelock",instance="a:2381"}', values: '1.6e9 1.5e9x10'}
+      - {series: 'fencelock_disk_free_bytes{job="fencelock",instance="b:2381"}', values: '1.6e9x3 0.6e9x2 1.6e9x4'} # defragments
+      - {series: 'fencelock_disk_free_bytes{job="fencelock",instance="c:2381"}', values: 'NaN NaN NaN NaN NaN NaN NaN NaN'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="fencelock",instance="a:2381"}', values: '1e9x11'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="fencelock",instance="b:2381"}', values: '1e9x11'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="fencelock",instance="c:2381"}', values: '1e9x11'}
+    alert_rule_test:
+      - {alertname: FencelockDiskFilling, eval_time: 5m, exp_alerts: []}
+      - alertname: FencelockDiskFilling
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
+            exp_annotations:
+              summary: "The disk of member a:2381 is nearly full"
+              description: "The member exits if its disk fills up. Delete other files on the volume of its data directory, or enlarge that volume."
+              runbook: "docs/operations/runbook.md#a-disk-is-nearly-full"
   - name: FencelockManyElections
     interval: 1m
     input_series:

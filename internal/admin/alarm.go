@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,14 +12,16 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/encoding/prototext"
 
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// minFree is the fraction of the quota that must be free before an alarm is cleared. With less, the
+// MinFree is the fraction of the quota that must be free before an alarm is cleared. With less, the
 // alarm would soon be raised again.
-const minFree = 0.1
+const MinFree = 0.1
 
 // agreementTimeout is how long to wait for the members to disarm a CORRUPT alarm. They compare their data once per election timeout.
 const agreementTimeout = 3 * time.Second
@@ -27,9 +30,45 @@ const agreementTimeout = 3 * time.Second
 type Alarm struct {
 	Type     pb.AlarmType // NOSPACE: the store is full; CORRUPT: the members' data differ
 	MemberID uint64       // 0 if it is unknown which member is damaged
+	Member   string       // as in [Member.String]; empty if the ID is not that of a listed member
 }
 
-// Alarms returns the active alarms.
+// String says what was raised, and by whom.
+func (a Alarm) String() string {
+	switch {
+	case a.Member != "":
+		return fmt.Sprintf("alarm %v, raised by member %s", a.Type, a.Member)
+	case a.MemberID != 0:
+		return fmt.Sprintf("alarm %v, raised by a former member (id %x)", a.Type, a.MemberID)
+	}
+	return fmt.Sprintf("alarm %v", a.Type)
+}
+
+// splitAlarms separates the alarms from the other errors in etcd's response to Status, which has both as text.
+func splitAlarms(texts []string) (alarms []Alarm, others []string) {
+	for _, text := range texts {
+		var a pb.AlarmMember
+		if prototext.Unmarshal([]byte(text), &a) == nil && a.Alarm != pb.AlarmType_NONE {
+			alarms = append(alarms, Alarm{Type: a.Alarm, MemberID: a.MemberID})
+		} else {
+			others = append(others, text)
+		}
+	}
+
+	slices.SortFunc(alarms, func(a, b Alarm) int { return cmp.Or(cmp.Compare(a.Type, b.Type), cmp.Compare(a.MemberID, b.MemberID)) })
+	return alarms, others
+}
+
+// nameAlarms sets the Member of each alarm.
+func (l List) nameAlarms(alarms []Alarm) {
+	for i, a := range alarms {
+		if m, ok := l.ByID(a.MemberID); ok {
+			alarms[i].Member = m.String()
+		}
+	}
+}
+
+// Alarms returns the active alarms, without the names of their members.
 func (c *Client) Alarms(ctx context.Context) ([]Alarm, error) {
 	resp, err := read(ctx, c, "list the alarms", c.etcd.AlarmList)
 	if err != nil {
@@ -63,14 +102,38 @@ func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 		return nil, err
 	}
 
-	for _, m := range results {
-		if m.Quota > 0 && float64(m.After) > (1-minFree)*float64(m.Quota) {
-			return results, fmt.Errorf("the alarm stays: after compaction and defragmentation member %s still needs %d of %d bytes; "+
-				`find what fills it with "fencelock store usage" and delete that with "fencelock store purge", `+
-				"or restart the members with a larger --quota, then try again", m, m.After, m.Quota)
-		}
+	if err := checkRoom(results); err != nil {
+		return results, err
 	}
 	return results, c.disarm(ctx)
+}
+
+// checkRoom returns an error if a member has less than MinFree of its quota left. It does not advise deleting records
+// if they fit into another member's quota.
+func checkRoom(members []Defragmented) error {
+	var states []State
+	var highest int64
+	for _, m := range members {
+		states = append(states, m.State)
+		highest = max(highest, m.Quota)
+	}
+
+	fits := func(size, quota int64) bool { return quota <= 0 || float64(size) <= (1-MinFree)*float64(quota) }
+	for _, m := range members {
+		if fits(m.After, m.Quota) {
+			continue
+		}
+
+		advice := `find what fills it with "fencelock store usage" and delete that with "fencelock store purge", ` +
+			"or restart the members with a larger --quota"
+		if fits(m.After, highest) {
+			advice = fmt.Sprintf("the quotas differ (%s), so restart the members that have less with --quota %s",
+				DifferentQuotas(states), input.SizeText(highest))
+		}
+		return fmt.Errorf("the alarm stays: after compaction and defragmentation member %s still needs %d of %d bytes; %s, then try again",
+			m, m.After, m.Quota, advice)
+	}
+	return nil
 }
 
 // awaitAgreement returns the alarms once none of them is CORRUPT. Only the members disarm that alarm, when their hashes agree.
@@ -142,7 +205,7 @@ func (c *Client) disarm(ctx context.Context) error {
 		if a.Type != pb.AlarmType_NOSPACE {
 			continue
 		}
-		err := c.write(ctx, fmt.Sprintf("clear the alarm of member %x", a.MemberID), func(ctx context.Context) (any, error) {
+		err := c.write(ctx, "clear the alarm NOSPACE", func(ctx context.Context) (any, error) {
 			return c.etcd.AlarmDisarm(ctx, &clientv3.AlarmMember{MemberID: a.MemberID, Alarm: a.Type})
 		})
 		if err != nil {

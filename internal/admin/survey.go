@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,7 +45,10 @@ type State struct {
 	DBSize   int64  // bytes on disk
 	DBInUse  int64  // bytes in use
 	Quota    int64  // maximum size of the database, in bytes
-	Errors   []string
+	DiskFree *int64 // bytes free on the volume of the data directory; nil if the member does not report it
+
+	Alarms []Alarm  // those of the whole cluster, as far as this member knows
+	Errors []string // the member's other problems
 
 	Version     string // the fencelock version; empty if the member does not report it
 	EtcdVersion string
@@ -100,6 +104,7 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 			continue
 		}
 		s.Member = list.Members[i]
+		list.nameAlarms(s.Alarms)
 		states[i] = s
 		left--
 		if left == 0 {
@@ -286,6 +291,12 @@ func (c *Client) stateOf(a wait.Answer[string, statusResponse]) State {
 	}
 
 	s := a.Value
+	alarms, problems := splitAlarms(s.Errors)
+	var diskFree *int64
+	if free, err := strconv.ParseInt(strings.Join(s.header.Get(keys.MemberDiskFree), ","), 10, 64); err == nil {
+		diskFree = &free
+	}
+
 	return State{
 		Member:    Member{ID: s.Header.MemberId, Learner: s.IsLearner},
 		Endpoint:  a.From,
@@ -299,7 +310,9 @@ func (c *Client) stateOf(a wait.Answer[string, statusResponse]) State {
 		DBSize:    s.DbSize,
 		DBInUse:   s.DbSizeInUse,
 		Quota:     s.DbSizeQuota,
-		Errors:    s.Errors,
+		DiskFree:  diskFree,
+		Alarms:    alarms,
+		Errors:    problems,
 
 		Version:     strings.Join(s.header.Get(keys.MemberVersion), ","),
 		EtcdVersion: s.Version,

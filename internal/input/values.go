@@ -66,3 +66,16 @@ func Hosts(text string) []string {
 	}
 	return hosts
 }
+
+// SizeText returns a number of bytes as a setting accepts it, in the largest unit that keeps it exact: "2GiB", "1536MiB".
+func SizeText(bytes int64) string {
+	unit := ""
+	for _, larger := range []string{"KiB", "MiB", "GiB"} {
+		if bytes == 0 || bytes%1024 != 0 {
+			break
+		}
+		bytes /= 1024
+		unit = larger
+	}
+	return strconv.FormatInt(bytes, 10) + unit
+}

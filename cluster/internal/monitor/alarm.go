@@ -1,11 +1,15 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -44,13 +48,23 @@ func LogAlarms(ctx context.Context, n *node.Node) {
 		for _, a := range alarms {
 			switch {
 			case now[a.kind] && !before[a.kind]:
-				n.Log.Error("no lock can be taken: " + a.err.Error())
+				n.Log.Error("no lock can be taken: "+a.err.Error(), zap.Strings("members", alarmedMembers(n, a.kind)))
 			case !now[a.kind] && before[a.kind]:
 				n.Log.Warn("the alarm " + a.kind + " is cleared")
 			}
 		}
 		before = now
 	}
+}
+
+// alarmedMembers returns the names of the current members that have an alarm of this kind.
+func alarmedMembers(n *node.Node, kind string) (names []string) {
+	for _, a := range n.Server.Alarms() {
+		if m := n.Server.Cluster().Member(types.ID(a.MemberID)); m != nil && a.Alarm.String() == kind {
+			names = append(names, cmp.Or(m.Name, strings.Join(m.PeerURLs, ",")))
+		}
+	}
+	return names
 }
 
 // raisedAlarms returns for each kind of alarm whether a member has raised it.

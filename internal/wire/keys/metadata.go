@@ -13,6 +13,10 @@ const MemberVersion = "fencelock-version"
 // form "--heartbeat 100ms --election 1s".
 const MemberTiming = "fencelock-timing"
 
+// MemberDiskFree is the key of the gRPC header in which a member reports how many bytes are free on the volume of its
+// data directory, in a successful response to Status. It is missing if the member cannot tell.
+const MemberDiskFree = "fencelock-disk-free"
+
 // ConfiguredAdmins is the key of the gRPC header in which a member names the users in its --auth-admins, in a successful
 // response to UserList. It refuses to delete or demote them.
 const ConfiguredAdmins = "fencelock-admins-bin"

@@ -7,7 +7,9 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -55,14 +57,32 @@ func mountFreezable(t *testing.T) (dir string, freeze, thaw func()) {
 	return dir, freeze, next
 }
 
+// wantLowDisk checks that the status and the metrics show the small file system of member 0.
+func wantLowDisk(t *testing.T, c program.Cluster, metrics string) {
+	t.Helper()
+	name := c.Args[0][slices.Index(c.Args[0], "--name")+1]
+	status := run(t, "status", "--endpoints", c.EndpointList(), "--request-timeout", "30s").want(t, 0).stdout
+	row := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(name) + ` +\w+ +low disk `)
+	if !row.MatchString(status) || !strings.Contains(status, "member "+name+": its disk has only ") {
+		t.Errorf("got the status\n%s\nwant a warning about the disk of %s", status, name)
+	}
+
+	_, text := program.Request(t, http.DefaultClient, "GET", "http://"+metrics+"/metrics")
+	_, sample, _ := strings.Cut(text, "\nfencelock_disk_free_bytes ")
+	sample, _, _ = strings.Cut(sample, "\n")
+	if free, _ := strconv.ParseFloat(sample, 64); !(free > 1<<20 && free < 400<<20) {
+		t.Errorf("got %q as the free bytes, want a part of 400 MiB", sample)
+	}
+}
+
 // The disk of one member hangs. Within 10 s, while it still hangs, that member rejects
-// callers, and the others serve them.
+// callers, and the others serve them. That disk is also too small, which the member reports.
 func TestFrozenDiskAsRoot(t *testing.T) {
 	t.Parallel()
 	dir, freeze, thaw := mountFreezable(t)
-	c, api := program.NewCluster(t), clustertest.FreeAddress(t)
+	c, api, metrics := program.NewCluster(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)
 	c.Args[0][slices.Index(c.Args[0], c.Dirs[0])] = dir + "/data"
-	c.Args[0] = append(c.Args[0], "--listen-http", api)
+	c.Args[0] = append(c.Args[0], "--listen-http", api, "--listen-metrics", metrics)
 	members := []*program.Process{c.StartMember(t, 0), c.StartMember(t, 1), c.StartMember(t, 2)}
 	for _, m := range members {
 		m.AwaitLine(t, "ready ")
@@ -81,6 +101,7 @@ func TestFrozenDiskAsRoot(t *testing.T) {
 		}
 	}
 	work()
+	wantLowDisk(t, c, metrics)
 
 	freeze()
 	frozen := time.Now()

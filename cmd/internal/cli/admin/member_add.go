@@ -153,8 +153,8 @@ func (a added) Table(w io.Writer) {
 
 	fmt.Fprint(w, "\nThis command starts the new member on its host. Replace DIR with an empty directory. The member\n"+
 		"needs its own certificates, if any, and the same settings as the other members, especially for TLS,\n"+
-		"--auth-jwt-key, --heartbeat and --election. It prints \"ready\" when it can vote. Until then, it also\n"+
-		"needs an administrator's certificate or password if authentication is on.\n\n")
+		"--auth-jwt-key, --quota, --heartbeat and --election. It prints \"ready\" when it can vote. Until then,\n"+
+		"it also needs an administrator's certificate or password if authentication is on.\n\n")
 	output.Row(w, a.Command+" --data-dir DIR")
 }
 

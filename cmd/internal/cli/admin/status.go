@@ -32,6 +32,7 @@ and at --endpoints. A terminal shows only the columns that fit; add "| cat" to s
 
 STATE is one of:
   ok            it responded, has a leader, and reports no problem
+  low disk      it works, but its disk is nearly full
   unhealthy     it has no leader, reports an alarm, or cannot commit writes
   unreachable   it did not respond; it may be down, or only unreachable from here
   not joined    it was added to the cluster, but has not joined yet
@@ -41,7 +42,8 @@ some members are not ok. Without a quorum, the exit code is 1 and the list may b
 date, because it comes from a single member. The exit code is also 1 if the endpoints
 belong to different clusters or refuse the user.
 
-The output also says if authentication is off.`,
+The output also gives the cluster's ID, and says if the members' quotas differ or if
+authentication is off.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
@@ -74,8 +76,9 @@ type clusterState struct {
 
 	voters    diagnose.Voters
 	hasLeader bool // the leader has answered, so the members can be compared with it
-	alarmed   bool
 	stuck     bool // the leader cannot commit
+	alarms    []admin.Alarm
+	quotas    string // see admin.DifferentQuotas
 }
 
 // memberState is the state of one member.
@@ -90,10 +93,15 @@ type memberState struct {
 	Etcd      string   `json:"etcd_version"`
 	Revision  int64    `json:"revision,string"` // the revision of the member's own copy of the data
 	Term      uint64   `json:"raft_term"`
-	Behind    uint64   `json:"raft_behind,string"` // log entries that the leader has applied and this member has not
-	DBSize    int64    `json:"db_size"`            // bytes on disk
-	DBInUse   int64    `json:"db_size_in_use"`     // bytes in use
+	Behind    uint64   `json:"raft_behind,string"`  // log entries that the leader has applied and this member has not
+	DBSize    int64    `json:"db_size"`             // bytes on disk
+	DBInUse   int64    `json:"db_size_in_use"`      // bytes in use
+	Quota     int64    `json:"quota"`               // bytes; 0 if unknown
+	DiskFree  *int64   `json:"disk_free,omitempty"` // bytes; nil if unknown
+	DiskLow   bool     `json:"disk_low"`
 	Errors    []string `json:"errors"`
+
+	problems []string // Errors without the alarms, which all members share, and with the warning about the disk
 }
 
 // silentEndpoint is an endpoint that has not answered.
@@ -112,6 +120,7 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 
 	state := clusterState{Quorum: quorum, Cluster: output.Hex(status.Cluster), Members: []memberState{}, Silent: []silentEndpoint{}}
 	state.Mixed = len(admin.Versions(status.Members)) > 1
+	state.quotas = admin.DifferentQuotas(status.Members)
 	for _, s := range status.Members {
 		m := memberState{
 			ID:        s.Hex(),
@@ -127,11 +136,24 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 			Behind:    leaderIndex - min(s.Index, leaderIndex),
 			DBSize:    s.DBSize,
 			DBInUse:   s.DBInUse,
+			Quota:     s.Quota,
+			DiskFree:  s.DiskFree,
+			DiskLow:   s.DiskLow(),
 			Errors:    append([]string{}, s.Errors...),
 		}
 		if s.Err != nil {
 			m.Errors = append(m.Errors, s.Err.Error())
 		}
+
+		m.problems = slices.Clone(m.Errors)
+		if m.DiskLow {
+			m.problems = append(m.problems, fmt.Sprintf("its disk has only %s free, and it exits if that runs out; "+
+				"make room until %s are free", output.Bytes(*s.DiskFree), output.Bytes(s.DiskWanted())))
+		}
+		for _, alarm := range s.Alarms {
+			m.Errors = append(m.Errors, alarm.String())
+		}
+
 		state.Members = append(state.Members, m)
 		state.count(s)
 	}
@@ -145,7 +167,11 @@ func clusterStateOf(status admin.Status, quorum bool) clusterState {
 // count adds a member to the summary.
 func (s *clusterState) count(m admin.State) {
 	s.hasLeader = s.hasLeader || m.Leader
-	s.alarmed = s.alarmed || slices.ContainsFunc(m.Errors, func(text string) bool { return strings.Contains(text, "alarm:") })
+	for _, alarm := range m.Alarms {
+		if !slices.Contains(s.alarms, alarm) {
+			s.alarms = append(s.alarms, alarm)
+		}
+	}
 	s.stuck = s.stuck || slices.ContainsFunc(m.Errors, func(text string) bool { return strings.HasPrefix(text, keys.NothingCommitted) })
 	if m.Learner {
 		return
@@ -200,29 +226,39 @@ func (s clusterState) Table(w io.Writer) {
 
 		if m.Name == "" {
 			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", but has not joined yet")
-		} else if len(m.Errors) > 0 {
-			problems = append(problems, "member "+m.Name+": "+strings.Join(m.Errors, "; "))
+		} else if len(m.problems) > 0 {
+			problems = append(problems, "member "+m.Name+": "+strings.Join(m.problems, "; "))
 		}
 	}
 
 	for _, e := range s.Silent {
 		problems = append(problems, "endpoint "+e.Endpoint+": "+e.Error)
 	}
+	for _, alarm := range s.alarms {
+		problems = append(problems, alarm.String())
+	}
+	if s.quotas != "" {
+		problems = append(problems, "The members' quotas differ: "+s.quotas+".",
+			"The lowest limits the whole cluster, so give all members the same --quota.")
+	}
 	if s.Mixed {
 		problems = append(problems, "The members run different versions of fencelock. If you are upgrading, finish or roll back.")
 	}
 
-	if len(s.Members) > 0 && (len(problems) > 0 || s.Quorum) {
+	if len(s.Members) > 0 {
 		fmt.Fprintln(w)
 	}
 	for _, problem := range problems {
 		fmt.Fprintln(w, output.Visible(problem))
 	}
-	if s.alarmed {
-		fmt.Fprintln(w, "No lock can be acquired while an alarm is active. For details, run: fencelock alarm list")
+	if len(s.alarms) > 0 {
+		fmt.Fprintln(w, "No lock can be acquired while an alarm is active. See: fencelock alarm --help")
 	}
 	if s.Auth != nil && !*s.Auth {
 		fmt.Fprintln(w, authIsOff)
+	}
+	if len(s.Members) > 0 { // they are the members of this cluster, even if an endpoint belongs to another
+		fmt.Fprintln(w, "Cluster ID: "+s.Cluster)
 	}
 
 	switch {
@@ -242,6 +278,8 @@ func (m memberState) state() string {
 		return "unreachable"
 	case len(m.Errors) > 0:
 		return "unhealthy"
+	case m.DiskLow:
+		return "low disk"
 	}
 	return "ok"
 }
