@@ -31,6 +31,8 @@
 //   - A member that has lost its data does not start a second history: [ErrReplace].
 //     A single member that has lost its whole directory cannot know that:
 //     it starts a new cluster, says so, and issues tokens above [Config.TokenFloor].
+//   - A member does not join with a quota below the lowest that the running members report,
+//     or start from a restored snapshot that would fill its store. A restart may have any quota.
 //   - The write-ahead log is synced before a write is acknowledged.
 //   - A member whose log has lost acknowledged entries does not start: [ErrDamaged].
 //   - When a member restarts, its data is compared with that of the other members before

@@ -62,7 +62,8 @@ const (
 // this member's address that has never run, it is replaced, because its ID may have been
 // used with a directory that is lost.
 //
-// The first call fails unless a member that answers has the same Heartbeat and Election.
+// The first call fails unless a member that answers has the same Heartbeat and Election. A member
+// without data also needs a Quota that is at least the lowest among the members that answer.
 //
 // cfg.InitialCluster and cfg.Existing need not be set. cfg.StartTimeout limits the wait
 // until the member is added, and defaults to 10 min. Once the directory has data, via may be empty.
@@ -127,9 +128,13 @@ func (m *Member) addAsLearner(ctx context.Context, via Via) error {
 		return fmt.Errorf("it is incompatible with the cluster: %w", err)
 	}
 
+	running := cluster.Survey(ctx, list)
+	if err := m.checkSurveyedQuota(running); err != nil {
+		return err
+	}
 	resumed := listed && m.dir.JoinedAs(list.Cluster, me.ID)
 	if !resumed {
-		if err := checkTiming(m.cfg.timing(), cluster.Survey(ctx, list)); err != nil {
+		if err := checkTiming(m.cfg.timing(), running); err != nil {
 			return err
 		}
 	}

@@ -69,6 +69,7 @@ func (c *Cluster) joinerConfig() cluster.Config {
 	cfg.ClientTLS = c.configs[0].ClientTLS
 	cfg.PeerTLS = c.configs[0].PeerTLS
 	cfg.AuthTokens = c.configs[0].AuthTokens
+	cfg.Quota = c.configs[0].Quota
 	cfg.DataDir = filepath.Join(c.dir, cfg.Name)
 	return cfg
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
@@ -38,8 +39,8 @@ func newAsker(tls transport.TLSInfo, self Answer) (asker, error) {
 }
 
 // round queries all peers at the same time.
-func (a asker) round(ctx context.Context) map[string]Heard {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+func (a asker) round(ctx context.Context, timeout time.Duration) map[string]Heard {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	ask := func(ctx context.Context, member string) (Heard, error) { return a.ask(ctx, member), nil }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -54,6 +55,28 @@ func TestAsk(t *testing.T) {
 				t.Errorf("got %v, want %q", h.Err, test.err)
 			}
 		})
+	}
+}
+
+// A running member of an older release counts with the quota 0. One that is not running does not count.
+func TestQuotas(t *testing.T) {
+	etcd := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Etcd-Cluster-ID", "c1") })
+	var members []string
+	for _, handler := range []http.Handler{WithQuota(64<<20, etcd), etcd, http.NotFoundHandler()} {
+		s := httptest.NewServer(handler)
+		defer s.Close()
+		members = append(members, s.URL)
+	}
+
+	heard := map[string]Heard{}
+	for _, member := range members {
+		heard[member] = askOnce(t, member, time.Minute)
+	}
+	if got, want := slices.Sorted(slices.Values(quotasOf(heard))), []int64{0, 64 << 20}; !slices.Equal(got, want) {
+		t.Errorf("got the quotas %v, want %v", got, want)
+	}
+	if got, err := Quotas(t.Context(), members[2:], transport.TLSInfo{}); err == nil {
+		t.Errorf("got the quotas %v without a running member, want an error", got)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 )
@@ -14,6 +16,9 @@ const MembersPath = "/members"
 
 // quotaHeader is the header in which a running member adds its quota to that list, in bytes. Older releases omit it.
 const quotaHeader = "Fencelock-Quota"
+
+// onceTimeout limits a round of queries that is not repeated. etcd waits as long for the list of members.
+const onceTimeout = 10 * time.Second
 
 // WithQuota adds a running member's quota to the responses of members, which is etcd's handler for [MembersPath].
 // A member that joins with the list of peers has no credentials for the client port, where it could ask for the status.
@@ -32,16 +37,16 @@ type ExpectedError struct {
 func (*ExpectedError) Error() string { return ErrExpected.Error() }
 func (*ExpectedError) Unwrap() error { return ErrExpected }
 
-// Quotas asks the peers of self once, and returns what [ExpectedError.Quotas] would contain. It fails if none is running.
-func Quotas(ctx context.Context, self Answer, tls transport.TLSInfo) ([]int64, error) {
-	ask, err := newAsker(tls, self)
+// Quotas asks the given members once, and returns what [ExpectedError.Quotas] would contain. It fails if none is running.
+func Quotas(ctx context.Context, members []string, tls transport.TLSInfo) ([]int64, error) {
+	ask, err := newAsker(tls, Answer{Peers: members})
 	if err != nil {
 		return nil, err
 	}
 
-	quotas := quotasOf(ask.round(ctx))
+	quotas := quotasOf(ask.round(ctx, onceTimeout))
 	if len(quotas) == 0 {
-		return nil, fmt.Errorf("no member of the existing cluster answers at %q", ask.peers)
+		return nil, fmt.Errorf("no member of the existing cluster answers at %s", strings.Join(members, ", "))
 	}
 	return quotas, nil
 }

@@ -83,7 +83,7 @@ type run struct {
 func (r *run) until(ctx context.Context) error {
 	r.Log.Info("waiting for the peers of a first start", zap.Strings("peers", r.ask.peers))
 	for {
-		heard := r.ask.round(ctx)
+		heard := r.ask.round(ctx, requestTimeout)
 		if r.last == nil || ctx.Err() == nil {
 			r.last = heard
 		}

@@ -60,6 +60,22 @@ func Apply(dir string, m Membership) error {
 	return disk.Complete(member)
 }
 
+// Size returns the size of the staged database in bytes, as etcd will count it against the quota. The file may be
+// larger. If the database is missing or damaged, Size returns 0, and leaves it to [Apply] to explain that.
+func Size(dir string) (bytes int64) {
+	db, err := bbolt.Open(filepath.Join(dir, OriginDB), 0o600, &bbolt.Options{Timeout: LockWait, ReadOnly: true})
+	if err != nil {
+		return 0
+	}
+	defer db.Close()
+
+	_ = db.View(func(tx *bbolt.Tx) error { // fails only if the database is closed
+		bytes = tx.Size()
+		return nil
+	})
+	return bytes
+}
+
 // cluster returns the cluster after checking m like etcd does.
 func (m Membership) cluster() (*membership.RaftCluster, error) {
 	own, err := types.NewURLs(m.PeerURLs)
