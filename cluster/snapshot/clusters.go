@@ -1,7 +1,9 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,8 +12,35 @@ import (
 	"slices"
 
 	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 )
+
+// Member is a member of the cluster that a snapshot is from.
+type Member struct {
+	ID   uint64
+	Name string // empty if the member had been added, but had not joined yet
+}
+
+// members returns the present members in a database, sorted by name.
+func members(tx *bbolt.Tx) ([]Member, error) {
+	bucket := tx.Bucket(schema.Members.Name())
+	if bucket == nil {
+		return nil, nil
+	}
+
+	var list []Member
+	err := bucket.ForEach(func(id, value []byte) error {
+		var m membership.Member
+		if err := json.Unmarshal(value, &m); err != nil {
+			return fmt.Errorf("%w: the member %.20q cannot be read", ErrDamaged, id)
+		}
+		list = append(list, Member{ID: uint64(m.ID), Name: m.Name})
+		return nil
+	})
+	slices.SortStableFunc(list, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
+	return list, err
+}
 
 // LastOfOtherClusters returns those of the older files that are the last snapshot of a cluster other than that of
 // the snapshot current. Both older and the result are sorted from oldest to newest. A restored cluster is another cluster.
@@ -19,7 +48,7 @@ import (
 // A damaged file never counts as a cluster's last snapshot. Files that cannot be read, for example for lack of permission,
 // count as the snapshots of one more cluster.
 //
-// A snapshot does not contain its cluster's ID. But it lists every member that the cluster has ever had, and the IDs of
+// Not every snapshot has its cluster's ID. But each lists every member that the cluster has ever had, and the IDs of
 // the first members are derived from random numbers. So two snapshots are of one cluster if they share a member.
 func LastOfOtherClusters(ctx context.Context, current string, older []string) ([]string, error) {
 	seen, err := memberIDs(current)

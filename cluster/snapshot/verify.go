@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/server/v3/storage/schema"
+
+	"github.com/fencelock/fencelock/cluster/internal/clusterid"
 )
 
 // Info describes a snapshot file.
@@ -28,6 +30,14 @@ type Info struct {
 	// the newer one has the higher term, or the same term and the higher index. Revisions can mislead, because the log of
 	// a deposed leader may end in writes that the cluster never accepted.
 	Term, Index uint64
+
+	// ClusterID is the ID of the cluster that the snapshot is from. It is 0 if the file does not say, because its data
+	// comes from a plain etcd or from a member of an earlier release.
+	ClusterID uint64
+
+	// Members are the cluster's members at the time, sorted by name. They identify the cluster even without a ClusterID,
+	// because no other fencelock cluster has a member with one of their IDs.
+	Members []Member
 }
 
 // Verify reads a whole snapshot file: its checksum, all pages of the database, and all
@@ -61,6 +71,9 @@ func verify(ctx context.Context, path string, namespaces []string, use func(*bbo
 			return err
 		}
 		info.add(tx, c)
+		if info.Members, err = members(tx); err != nil {
+			return err
+		}
 		return use(tx, c)
 	})
 	return info, err
@@ -87,6 +100,7 @@ func (i *Info) add(tx *bbolt.Tx, c *content) {
 	i.Version = string(tx.Bucket(schema.Meta.Name()).Get(schema.MetaStorageVersionName))
 	i.Term = metaNumber(tx, schema.MetaTermKeyName)
 	i.Index = metaNumber(tx, schema.MetaConsistentIndexKeyName)
+	i.ClusterID = clusterid.Read(tx)
 }
 
 // metaNumber returns a number from etcd's bucket "meta", or 0 if it is missing.

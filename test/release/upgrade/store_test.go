@@ -57,6 +57,21 @@ func checkStoredCluster(t *testing.T, release string, current *build) {
 		}
 	}
 
+	t.Run("which cluster", func(t *testing.T) {
+		upgraded := filepath.Join(folder, "upgraded.db")
+		current.run(t, c, "snapshot", "save", upgraded)
+		previous.run(t, c, "snapshot", "verify", upgraded)
+
+		want := identify(t, c, current, "status")
+		for _, file := range []string{upgraded, saved, salvaged} {
+			got := identify(t, c, current, "snapshot", "verify", file)
+			unrecorded := got.ID == "" && file != upgraded && (release == firstRelease || release == secondRelease)
+			if (got.ID != want.ID && !unrecorded) || !maps.Equal(got.members(), want.members()) {
+				t.Errorf("%s: got %v, want %v", filepath.Base(file), got, want)
+			}
+		}
+	})
+
 	t.Run("data directories", func(t *testing.T) {
 		for m, want := range histories {
 			got := readHistory(t, c, m, current)
@@ -88,6 +103,27 @@ func checkStoredCluster(t *testing.T, release string, current *build) {
 			check(t)
 		})
 	}
+}
+
+// identity is what "status" and "snapshot verify" both say of a cluster.
+type identity struct {
+	ID      string `json:"cluster_id"`
+	Members []struct{ ID, Name string }
+}
+
+func identify(t *testing.T, c *cluster, b *build, args ...string) (i identity) {
+	t.Helper()
+	require.NoError(t, json.Unmarshal([]byte(b.run(t, c, append(args, "-o", "json")...)), &i))
+	return i
+}
+
+// members returns the members' names by their IDs.
+func (i identity) members() map[string]string {
+	names := map[string]string{}
+	for _, m := range i.Members {
+		names[m.ID] = m.Name
+	}
+	return names
 }
 
 // stored is what the old version has left in a cluster.

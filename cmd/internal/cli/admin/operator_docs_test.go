@@ -15,7 +15,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"store purge":                    {purged{}},
 		"alarm list":                     {alarm{}},
 		"alarm clear":                    {defragmentedMember{}},
-		"snapshot save, snapshot verify": {snapshotState{}},
+		"snapshot save, snapshot verify": {snapshotState{}, snapshotMember{}},
 		"snapshot restore":               {restored{}},
 		"cert create":                    {certFiles{}, certFile{}},
 		"sql":                            {script{}},

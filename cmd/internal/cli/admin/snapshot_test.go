@@ -81,8 +81,20 @@ func TestSnapshot(t *testing.T) {
 	if checked["sha256"] != made["sha256"] || checked["revision"] != made["revision"] {
 		t.Errorf("verify: got %v, want what save has said: %v", checked, made)
 	}
-	if got := alone.Run("snapshot", "verify", file).Want(t, app.ExitOK).Stdout; !strings.Contains(got, "REVISION") {
-		t.Errorf("got %q, want a table", got)
+
+	// An operator compares the two tables.
+	status := clitest.Decode(t, c.Run("status", "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+	member := status["members"].([]any)[0].(map[string]any)
+	if checked["cluster_id"] != status["cluster_id"] {
+		t.Errorf("verify: got the cluster %v, want %v", checked["cluster_id"], status["cluster_id"])
+	}
+	for _, args := range [][]string{{"snapshot", "verify", file}, {"status"}} {
+		table := c.Run(args...).Want(t, app.ExitOK).Stdout
+		for _, want := range []any{status["cluster_id"], member["id"], member["name"]} {
+			if !strings.Contains(table, want.(string)) {
+				t.Errorf("%s: got %s, want %q in it", args[0], table, want)
+			}
+		}
 	}
 
 	alone.Run("snapshot", "verify", filepath.Join(dir, "none")).Want(t, app.ExitFailure, "no such file")
