@@ -1,4 +1,4 @@
-//go:build long
+//go:build long && (!race || release)
 
 package recipe_test
 
@@ -7,6 +7,8 @@ import (
 	"time"
 )
 
+// The member and 16 workers share this process. Under the race detector and beside other tests, it can need over half a
+// minute for the 240 partitions that the first worker may hand over at once.
 func TestPartitionsFollowTheWorkers(t *testing.T) {
 	join, exit, death, moved := rebalance(t, startMember(t), 5*time.Second)
 	t.Logf("balanced %v after a join, %v after an exit, %v after a death; at most %d moved", join, exit, death, moved)
