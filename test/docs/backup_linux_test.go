@@ -6,6 +6,7 @@ import (
 	"context"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -19,6 +20,51 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/test/internal/program"
 )
+
+// TestBackUpWithCron runs the crontab of backup.md as cron would, and looks for the series that the backup alerts select.
+func TestBackUpWithCron(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.shell("a", "fencelock cert create --peers a.example:2380 --client root")
+	s.startMembers("fencelock server --tls-dir fencelock-certs --auth-admins root", "a")
+	for _, file := range []string{"ca.pem", "root.pem", "root.key"} {
+		s.copy("fencelock-certs/"+file, "d", "tls")
+	}
+
+	crontab := docpage.Read(t, "../../docs/operations/backup.md").Blocks(t, "Back up with cron", 1)[0]
+	crontab = strings.NewReplacer("/usr/local/bin", "$PATH", ",b.example:2379,c.example:2379", "",
+		"/etc/fencelock-backup/tls", "tls", "/var/lib/fencelock-backup", "backups").Replace(crontab)
+	variables, command, hourly := strings.Cut(crontab, "\n17 * * * * ")
+	if !hourly || strings.Contains(command, "%") { // cron ends a command at a percent sign
+		t.Fatalf("got the crontab\n%s\nwant an hourly command without %%", crontab)
+	}
+	variables = "set -a\n" + variables + "\n"
+
+	// The directory is missing. A backup that has failed must not silence the alerts.
+	s.shell("d", variables+"! {\n"+command+"}", "create it first")
+	if out := s.shell("d", variables+"fencelock jobs"); strings.Contains(out, "fencelock/backup") {
+		t.Errorf("got the jobs\n%s\nwant no record of a backup that has failed", out)
+	}
+
+	s.shell("d", "mkdir backups")
+	for range 2 {
+		if out := s.shell("d", variables+command); out != "" {
+			t.Errorf("got %q, want no output, which cron would mail", out)
+		}
+	}
+	s.shell("d", "set -- backups/*; test $# = 2; fencelock snapshot verify $2", "CLUSTER")
+
+	alerts := require.File(t, "../../deploy/prometheus/alerts.yaml")
+	for _, alert := range []string{"FencelockBackupFailing", "FencelockBackupMissing"} {
+		series := regexp.MustCompile(alert + `\s+expr: .* \(?(\w+\{.*?\})`).FindStringSubmatch(alerts)
+		if series == nil {
+			t.Fatalf("found no series in the alert %s", alert)
+		}
+		require.Eventually(t, program.Timeout, 100*time.Millisecond, "the member reports "+series[1], func() bool {
+			return strings.Contains(s.monitor("a", "/metrics"), "\n"+series[1]+" ")
+		})
+	}
+}
 
 // TestBringBackOneAccount follows backup.md with a secured cluster. It replaces only the ports of the copy.
 func TestBringBackOneAccount(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -253,6 +254,14 @@ func (s *site) destroyMembers(hosts ...string) {
 		s.members[host].Stop(s.t, syscall.SIGKILL)
 		require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, host, "data")))
 	}
+}
+
+// monitor returns a page from the port for metrics and health checks of a host's member.
+func (s *site) monitor(host, path string) string {
+	s.t.Helper()
+	once := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	_, body := program.Request(s.t, once, http.MethodGet, "http://"+s.address(host)+s.ports[":2381"]+path)
+	return body
 }
 
 // copy copies a file from host a to a directory of a host.

@@ -49,9 +49,9 @@ func TestSystemd(t *testing.T) {
 		}
 	}
 
-	// TestOperationsPages and TestBringBackOneAccount in test/docs, TestContainers and TestCompose run the exceptions.
+	// The tests in test/docs, TestContainers and TestCompose run the exceptions.
 	for _, block := range h.page.Unused("Run without systemd", "Start one member", "Run in containers",
-		"Replace a member with Compose", "Restore with Compose", "Bring back one account") {
+		"Replace a member with Compose", "Restore with Compose", "Bring back one account", "Back up with cron", "A certificate has expired") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }

@@ -266,7 +266,9 @@ func (c certFiles) printReplacement(w io.Writer) {
 	if isNew("member") {
 		fmt.Fprintf(w, "\nOn one host at a time, replace the member's own four files in %s, as docs/operations/operations.md shows "+
 			"under \"Renew certificates\". The user that runs the member must own them. "+
-			"Check its log and \"fencelock status\" before you go on to the next host.\n", memberTLSDir)
+			"Check its log and \"fencelock status\" before you go on to the next host. "+
+			"If the old certificates have already expired, do not wait between hosts: "+
+			"follow docs/operations/runbook.md#a-certificate-has-expired.\n", memberTLSDir)
 	}
 	if isNew("client") {
 		fmt.Fprint(w, "\nReplace each client's certificate and key with the new ones. A client that is new also needs rights.\n")
