@@ -22,6 +22,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -171,16 +172,8 @@ func (id *LeaseID) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ShellQuote quotes a word for a shell, if necessary.
-func ShellQuote(word string) string {
-	special := func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_./:,@%+", r)
-	}
-	if word != "" && !strings.ContainsFunc(word, special) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-}
+// ShellQuote is [shell.Quote].
+func ShellQuote(word string) string { return shell.Quote(word) }
 
 // Visible quotes a string that could disturb a table or a terminal, since other users choose
 // names and labels. It also quotes a string that begins with a quote, so that different strings never look the same.

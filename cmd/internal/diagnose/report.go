@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
 
@@ -181,8 +182,8 @@ func (r *Report) checkClaims(contended bool) {
 			r.addf("%s If it is no longer in use, run: %s", h.DescribeSession(), breakCommand(h))
 		case h.State == Alive && h.Manual():
 			r.addf("%s holds the lock manually, so it is not tied to a process. Reason: %s. "+
-				"The lock expires in %d s unless it is renewed. To free it sooner, run: %s --reason TEXT",
-				h.Who(), Visible(h.Reason), h.Left, breakCommand(h))
+				"The lock expires in %d s unless it is renewed. To free it sooner, run: %s",
+				h.Who(), Visible(h.Reason), h.Left, breakCommand(h, "--reason", "TEXT"))
 		case h.Stale():
 			r.addf("%s", h.DescribeSession())
 		case contended:
@@ -199,10 +200,10 @@ func (r *Report) checkClaims(contended bool) {
 		switch h := r.Blocker(); {
 		case h.Lease == 0 || h.State == Ended || h.Manual(): // the finding above says what to do
 		case len(r.Holders) == 1 || h.Stale():
-			r.addf("Check on %s. If it is hung or dead, stop it and run: %s --reason TEXT", h.Who(), breakCommand(h))
+			r.addf("Check on %s. If it is hung or dead, stop it and run: %s", h.Who(), breakCommand(h, "--reason", "TEXT"))
 		default:
-			r.addf("Check on the holders. If one is hung or dead, stop it and run: fencelock break %s --token N --reason TEXT",
-				Visible(ShellQuote(r.Name)))
+			r.addf("Check on the holders. If one is hung or dead, stop it and run: %s",
+				shell.Command("break", []string{r.Name}, "--token", "N", "--reason", "TEXT"))
 		}
 	}
 
@@ -267,6 +268,6 @@ func (r *Report) addOwnWaits(graph *Graph) {
 	}
 }
 
-func breakCommand(c Claim) string {
-	return fmt.Sprintf("fencelock break %s --token %v", Visible(ShellQuote(c.Lock)), c.Token)
+func breakCommand(c Claim, flags ...string) string {
+	return shell.Command("break", []string{c.Lock}, append([]string{"--token", c.Token.String()}, flags...)...)
 }

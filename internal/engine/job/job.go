@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -213,7 +214,7 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 		err = fmt.Errorf("%s has run it for %s, which is far ahead of this clock", last.Owner, last.Tick.Format(time.RFC3339))
 	}
 	if err != nil {
-		cure := "fencelock jobs forget " + j.Name
+		cure := shell.Command("jobs forget", []string{j.Name})
 		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
 	}
 

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -35,6 +36,9 @@ func (id ID) String() string {
 	}
 	return id.Sequencer.String() + "/" + string(id.Mode)
 }
+
+// ReleaseCommand returns the shell command that releases the claim.
+func (id ID) ReleaseCommand() string { return shell.Command("release", []string{id.String()}) }
 
 func (id ID) mode() keys.Mode { return cmp.Or(id.Mode, keys.Exclusive) }
 

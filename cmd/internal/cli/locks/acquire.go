@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -112,8 +113,8 @@ func handOver(ctx context.Context, a *app.App, c *app.Client, format string, h r
 	}
 
 	if failure := remote.Release(ctx, c.Core, h.ID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
-		return fmt.Errorf("acquire %q: %w; the lock may stay held for up to %v (%w); to release it, run: fencelock release %s",
-			h.Lock, err, h.TTL, failure, h.ID)
+		return fmt.Errorf("acquire %q: %w; the lock may stay held for up to %v (%w); to release it, run: %s",
+			h.Lock, err, h.TTL, failure, h.ID.ReleaseCommand())
 	}
 	return fmt.Errorf("acquire %q: %w; the lock was released", h.Lock, err)
 }
@@ -200,10 +201,9 @@ func parseSequencer(cmd *cobra.Command, text string) (remote.ID, error) {
 		return id, app.WithCommand(cmd, err)
 	}
 
-	name := output.Visible(diagnose.ShellQuote(text))
-	advice := "to see the lock's holder and token, run: fencelock inspect " + name
+	advice := "to see the lock's holder and token, run: " + shell.Command("inspect", []string{text})
 	if cmd.Name() == "release" {
-		advice += "\nto take the lock away from its holder, run: fencelock break " + name + " --token TOKEN"
+		advice += "\nto take the lock away from its holder, run: " + shell.Command("break", []string{text}, "--token", "TOKEN")
 	}
 	return id, app.WithCommand(cmd, fmt.Errorf("%w\n%s", err, advice))
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -68,8 +69,8 @@ has the token, the exit code is 3.`,
 				return app.WithCommand(cmd, err)
 			}
 			if token == "" {
-				return app.Usagef(cmd, "--token is missing; to find the holder's token, run: fencelock inspect %s",
-					output.Visible(diagnose.ShellQuote(o.name)))
+				return app.Usagef(cmd, "--token is missing; to find the holder's token, run: %s",
+					shell.Command("inspect", []string{o.name}))
 			}
 			if o.token, err = fencing.ParseToken(token); err != nil {
 				return app.WithCommand(cmd, fmt.Errorf("--token: %w", err))

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -155,7 +156,7 @@ func (i inspection) belowRows(w io.Writer) {
 	}
 
 	output.Row(w, output.Visible(i.Name)+": "+what)
-	output.Row(w, "to list them, run: fencelock locks "+output.Visible(diagnose.ShellQuote(i.Name+"/")))
+	output.Row(w, "to list them, run: "+shell.Command("locks", []string{i.Name + "/"}))
 }
 
 func (i inspection) lockRows(w io.Writer) {

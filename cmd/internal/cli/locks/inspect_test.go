@@ -282,3 +282,25 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 		}
 	}
 }
+
+// A name that begins with a dash would be taken for a flag.
+func TestSuggestedCommandsWorkForADash(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	if _, err := cluster.Client(t).Put(clitest.Context(t), "fencelock/lock/-dash/@/1", ""); err != nil {
+		t.Fatal(err)
+	}
+	caller := clitest.At(cluster.Endpoint(0))
+	follow := func(text string) clitest.Result {
+		t.Helper()
+		_, command, _ := strings.Cut(text, "run: fencelock ")
+		command, _, _ = strings.Cut(command, "\n")
+		command, _, _ = strings.Cut(command, ";")
+		return caller.Run(strings.Fields(command)...)
+	}
+
+	inspection := follow(caller.Run("break", "--", "-dash").Stderr).Want(t, app.ExitOK)
+	if got := follow(inspection.Stdout).Want(t, app.ExitOK).Stdout; !strings.Contains(got, "broken: -dash") {
+		t.Errorf("got %q, want that -dash is broken", got)
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/input"
+	"github.com/fencelock/fencelock/internal/shell"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -106,8 +107,8 @@ func (o *kvOptions) sequencerFor(cmd *cobra.Command) (fencing.Sequencer, error) 
 		if cmd.Flags().Lookup("peek") != nil {
 			hint = "; to read without one, pass --peek"
 		}
-		return fencing.Sequencer{}, app.Usagef(cmd, `no sequencer; run it under "fencelock lock %s -- COMMAND", or pass --sequencer%s`,
-			o.guard, hint)
+		return fencing.Sequencer{}, app.Usagef(cmd, `no sequencer; run it under "%s -- COMMAND", or pass --sequencer%s`,
+			shell.Command("lock", []string{o.guard}), hint)
 	}
 
 	seq, err := fencing.ParseSequencer(text)

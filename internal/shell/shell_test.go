@@ -1,4 +1,4 @@
-package diagnose
+package shell
 
 import (
 	"os"
@@ -20,7 +20,7 @@ func TestShellReadsQuotedWordsBack(t *testing.T) {
 
 	var script strings.Builder
 	for _, word := range words {
-		script.WriteString(`printf '%s\0' ` + ShellQuote(word) + " end\n")
+		script.WriteString(`printf '%s\0' ` + Quote(word) + " end\n")
 	}
 	shell := exec.CommandContext(t.Context(), "sh", "-c", script.String())
 	shell.Dir = t.TempDir()
@@ -31,7 +31,24 @@ func TestShellReadsQuotedWordsBack(t *testing.T) {
 		var got string
 		got, rest, _ = strings.Cut(rest, "\x00end\x00")
 		if got != want {
-			t.Fatalf("%s: got %q, want %q", ShellQuote(want), got, want)
+			t.Fatalf("%s: got %q, want %q", Quote(want), got, want)
+		}
+	}
+}
+
+func TestCommand(t *testing.T) {
+	for _, c := range []struct {
+		args []string
+		want string
+	}{
+		{[]string{"orders/1", "a b"}, "fencelock kv get orders/1 'a b' --peek"},
+		{[]string{"orders/1#33", "#"}, "fencelock kv get orders/1#33 '#' --peek"},
+		{[]string{"-dash", "key"}, "fencelock kv get --peek -- -dash key"},
+		{[]string{"lock", "-key"}, "fencelock kv get --peek -- lock -key"},
+		{[]string{"a\u200b1", "'\x1b\\"}, `fencelock kv get $'a\342\200\2131' $'\047\033\134' --peek`},
+	} {
+		if got := Command("kv get", c.args, "--peek"); got != c.want {
+			t.Errorf("%q: got %s, want %s", c.args, got, c.want)
 		}
 	}
 }
