@@ -81,8 +81,8 @@ type Event struct {
 	// Reason is why a hold was taken (for Acquired and Held), why the claim was broken, or why a run did not succeed.
 	Reason string `json:"reason,omitempty"`
 
-	// Labels are those of the claim, for Acquired and Held. At most 1 KiB of JSON is kept, the shortest labels first.
-	// The first value that does not fit is cut and ends with "…", and MoreLabels counts the labels that are left out.
+	// Labels are those of the claim, for Acquired, Held, Broken, Expired and Ended. At most 1 KiB of JSON is kept, the shortest labels
+	// first. The first value that does not fit is cut and ends with "…", and MoreLabels counts the labels that are left out.
 	Labels     map[string]string `json:"labels,omitempty"`
 	MoreLabels int               `json:"more_labels,omitempty"`
 

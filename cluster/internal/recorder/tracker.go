@@ -255,6 +255,7 @@ func (t *tracker) interrupt(c change, end history.Event) (_ history.Event, ok bo
 // remove removes a claim that was deleted, and returns the event for its end. The end of a waiter
 // is an event only if the waiter was broken.
 func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
+	moreLabels := t.moreLabels[c.key]
 	delete(t.moreLabels, c.key)
 	claim, ok := t.queues.Remove(c.key)
 	if !ok {
@@ -280,6 +281,9 @@ func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
 	default: // a release in a full store looks the same as a delete with another tool
 		e.Kind = history.Ended
 	}
+
+	// A loss is searched for without its acquisition, and a break is kept for longer, so the labels are repeated.
+	e.Labels, e.MoreLabels = claim.Labels, moreLabels
 	t.lost.add(e)
 	return e, true
 }

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -51,6 +53,31 @@ func TestLabelsStayWithinTheirLimit(t *testing.T) {
 				t.Errorf("set %d: got %q, want the whole value or a mark", i, value)
 			}
 		}
+	}
+}
+
+// A filter or the history's age limit can hide the acquisition, so a loss has the labels too.
+func TestLossKeepsItsLabels(t *testing.T) {
+	claim := labeled(map[string]string{"ticket": "INC-42", strings.Repeat("x", maxLabels): ""})
+	space := require.Must(keys.NewSpace(""))(t)
+	record := func(token fencing.Token) string {
+		return strings.TrimPrefix(space.Break("a", false, token), "fencelock/")
+	}
+	events := newTracker(nil, nil).apply([]change{
+		put(2, "lock/a/@/1", claim), put(3, "lock/a/@/2", claim), put(4, "lock/a/@/3", claim),
+		del(5, "lock/a/@/2"), put(5, record(3), ""), // a waiter
+		del(6, "lock/a/@/1"), put(6, record(2), ""),
+		del(7, "lock/a/@/3"),
+	}, time.Now(), neverLate)
+
+	var got []string
+	for _, e := range events {
+		if e.Kind.Ends() {
+			got = append(got, fmt.Sprint(e.Kind, " ", e.Labels["ticket"], " ", e.MoreLabels))
+		}
+	}
+	if want := []string{"broken INC-42 1", "broken INC-42 1", "ended INC-42 1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

@@ -97,3 +97,15 @@ func TestTimeOfAGrant(t *testing.T) {
 		}
 	}
 }
+
+// During an upgrade, only some members record the labels of a break.
+func TestMergeKeepsAnyMembersLabels(t *testing.T) {
+	plain := history.Event{Revision: 5, Kind: history.Broken, Lock: "a", Token: 2}
+	labeled := plain
+	labeled.Labels, labeled.MoreLabels = map[string]string{"ticket": "INC-42"}, 1
+
+	got := events([]history.Page{{Events: []history.Event{plain}}, {Events: []history.Event{labeled}}, {Events: []history.Event{plain}}}, 0)
+	if len(got) != 1 || got[0].Labels["ticket"] != "INC-42" || got[0].MoreLabels != 1 {
+		t.Errorf("got %+v, want one break with its labels", got)
+	}
+}

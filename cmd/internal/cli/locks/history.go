@@ -490,8 +490,6 @@ func heldFor(e history.Event) string {
 // eventNote returns the details of an event other than its claim, if any.
 func eventNote(e history.Event) string {
 	switch {
-	case e.Kind == history.Broken:
-		return breakNote(e)
 	case e.Kind == history.Admin:
 		return output.Visible(e.Detail)
 	case e.Kind == history.Ran:
@@ -503,7 +501,10 @@ func eventNote(e history.Event) string {
 	}
 
 	var parts []string
-	if e.Reason != "" {
+	switch {
+	case e.Kind == history.Broken:
+		parts = append(parts, breakNote(e))
+	case e.Reason != "":
 		parts = append(parts, fmt.Sprintf("reason: %q", e.Reason))
 	}
 	if labels := diagnose.LabelsOf(e); labels != "" {

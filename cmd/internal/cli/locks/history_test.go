@@ -316,11 +316,15 @@ func TestHistoryShowsLabels(t *testing.T) {
 	members := clustertest.Start(t, 1)
 	caller := clitest.At(members.Endpoints()...)
 	labels := map[string]string{"ticket": "INC-42", "why": "disk full\x1b", strings.Repeat("x", 2000): ""}
-	require.Must(clitest.NewClient(t, members.Endpoints()).Acquire(clitest.Context(t), "acct", client.Options{Labels: labels}))(t)
+	c := clitest.NewClient(t, members.Endpoints())
+	held := require.Must(c.Acquire(clitest.Context(t), "acct", client.Options{Labels: labels}))(t)
 
 	line := regexp.QuoteMeta(`labels: ticket=INC-42 why="disk full\x1b" (1 not kept)`)
 	awaitHistory(t, caller, line, "acct")
 	awaitHistory(t, caller, line, "acct", "--at", "0s")
 	awaitHistory(t, caller, `"labels":\{"ticket":"INC-42",.*"more_labels":1`, "acct", "-o", "json")
 	awaitHistory(t, caller, `labels:\n +ticket: INC-42`, "acct", "-o", "yaml")
+
+	require.NoError(t, c.Break(clitest.Context(t), held.Claim(), "it hangs"))
+	awaitHistory(t, caller, `"it hangs", `+line, "acct", "--event", "broken")
 }
