@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -162,10 +163,12 @@ func isSigned(r *http.Request) bool {
 func serveFailedBreak(w http.ResponseWriter, r *http.Request) {
 	form, err := parseBreakForm(r)
 	if err != nil || !isSigned(r) {
-		writeErrorFrame(w, newErrorFrame(http.StatusNotFound, errorPage{
+		f := newErrorFrame(http.StatusNotFound, errorPage{
 			"The outcome of this break is not known here.",
 			"Only the browser that submitted it can show it, and that needs a cookie. Open the lock to see who holds it now.",
-		}))
+		})
+		f.At = time.Time{} // this address has no stream
+		writeErrorFrame(w, f)
 		return
 	}
 

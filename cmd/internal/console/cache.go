@@ -3,8 +3,6 @@ package console
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -17,8 +15,6 @@ const (
 	ageFactor = 20
 	minAge    = time.Second
 	maxAge    = 20 * time.Second
-
-	idleTimeout = time.Minute // a cache is dropped this long after its last use
 )
 
 // cacheAge returns how long to reuse something, given how long it took to read.
@@ -36,10 +32,10 @@ func (m *costMeter) measure(took time.Duration) time.Duration {
 }
 
 // cache holds the latest snapshot, jobs and lists of records for all viewers who may read the same prefixes.
+// It must hold nothing that depends on which of them has read it, so its snapshots have no members.
 type cache struct {
 	console  *Console
 	prefixes []string
-	idle     *time.Timer // drops the cache
 
 	busy   chan struct{} // a context-aware mutex, held while taking a snapshot
 	latest atomic.Pointer[snapshot]
@@ -55,32 +51,33 @@ type cache struct {
 
 // cacheFor returns the cache for a set of prefixes, and resets its idle timer.
 func (c *Console) cacheFor(prefixes []string) *cache {
-	key := fmt.Sprintf("%q", prefixes)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	if known := c.caches[key]; known != nil && known.idle.Stop() {
-		known.idle.Reset(idleTimeout)
-		return known
-	}
-
-	created := &cache{
-		console:     c,
-		prefixes:    prefixes,
-		busy:        make(chan struct{}, 1),
-		jobsBusy:    make(chan struct{}, 1),
-		recordsBusy: make(chan struct{}, 1),
-		records:     map[string]recordList{},
-	}
-	created.idle = time.AfterFunc(idleTimeout, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if c.caches[key] == created {
-			delete(c.caches, key)
+	return c.caches.get(fmt.Sprintf("%q", prefixes), func() *cache {
+		return &cache{
+			console:     c,
+			prefixes:    prefixes,
+			busy:        make(chan struct{}, 1),
+			jobsBusy:    make(chan struct{}, 1),
+			recordsBusy: make(chan struct{}, 1),
+			records:     map[string]recordList{},
 		}
 	})
-	c.caches[key] = created
-	return created
+}
+
+// snapshotFor returns the locks below a viewer's prefixes, and the members as they answer the viewer's login.
+func (c *Console) snapshotFor(v *viewer) (*snapshot, error) {
+	shared, err := c.cacheFor(v.prefixes).get(v.Context(), v.stream)
+	if err != nil {
+		return nil, err
+	}
+	own, err := c.latestSurvey(v.Context(), shared.outage, v.stream)
+	if err != nil {
+		return nil, err
+	}
+
+	s := *shared
+	s.members = own.members
+	s.surveyed = own.at
+	return &s, nil
 }
 
 // get returns the latest snapshot, after refreshing it with the credentials in ctx if it is due.
@@ -106,20 +103,12 @@ func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
 	if latest != nil {
 		s = *latest
 	}
-	if time.Now().Before(s.due()) {
+	if time.Now().Before(s.expires) {
 		return latest, nil
 	}
 
-	wasOutage := s.outage
-	if !time.Now().Before(s.expires) {
-		if err := c.updateLocks(ctx, &s); err != nil {
-			return nil, err
-		}
-	}
-	if s.outage != wasOutage || time.Since(s.surveyed) >= surveyInterval {
-		if err := c.console.updateMembers(ctx, &s); err != nil {
-			return nil, err
-		}
+	if err := c.updateLocks(ctx, &s); err != nil {
+		return nil, err
 	}
 	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
 		return nil, ctx.Err()
@@ -152,11 +141,7 @@ func (c *cache) updateLocks(ctx context.Context, s *snapshot) error {
 
 // expireCaches makes the next page that could list a lock, or its job, read them again.
 func (c *Console) expireCaches(ctx context.Context, name string) {
-	c.mu.Lock()
-	caches := slices.Collect(maps.Values(c.caches))
-	c.mu.Unlock()
-
-	for _, shared := range caches {
+	for _, shared := range c.caches.values() {
 		if covers(shared.prefixes, name) {
 			shared.expire(ctx)
 		}

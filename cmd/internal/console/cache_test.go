@@ -2,19 +2,24 @@ package console
 
 import (
 	"context"
+	"errors"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestCacheLastsWhileItIsUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &Console{caches: map[string]*cache{}}
+		c := &Console{}
 		first := c.cacheFor([]string{""})
 		for i := range 3 {
 			time.Sleep(idleTimeout - time.Second)
@@ -25,7 +30,7 @@ func TestCacheLastsWhileItIsUsed(t *testing.T) {
 
 		time.Sleep(idleTimeout)
 		synctest.Wait()
-		if got := len(c.caches); got != 0 {
+		if got := len(c.caches.values()); got != 0 {
 			t.Errorf("got %d caches after the idle timeout, want none", got)
 		}
 	})
@@ -41,6 +46,7 @@ func TestViewerWhoLeavesSpoilsNoCache(t *testing.T) {
 
 	for range 30 { // Each has an even chance of getting its turn before it notices the cancellation.
 		_, _ = shared.get(left, true)
+		_, _ = c.latestSurvey(left, false, true)
 		_, _ = shared.getJobs(left)
 		_, _ = shared.getRecords(left, "a")
 		c.readHistory(left, &cachedHistory{}, history.Query{}, require.Timeout)
@@ -48,6 +54,7 @@ func TestViewerWhoLeavesSpoilsNoCache(t *testing.T) {
 
 	turns := map[string]chan struct{}{
 		"locks": shared.busy, "jobs": shared.jobsBusy, "records": shared.recordsBusy, "history": c.readingHistory,
+		"survey": c.surveyCacheFor(left).busy,
 	}
 	for name, taken := range turns {
 		if len(taken) != 0 {
@@ -57,8 +64,30 @@ func TestViewerWhoLeavesSpoilsNoCache(t *testing.T) {
 	if s := shared.latest.Load(); s != nil {
 		t.Errorf("got the snapshot %+v, want none", s)
 	}
+	if r := c.surveyCacheFor(left).latest.Load(); r != nil {
+		t.Errorf("got the survey %+v, want none", r)
+	}
 	if !shared.jobs.expires.IsZero() {
 		t.Errorf("got the jobs %+v, want none", shared.jobs)
+	}
+}
+
+// A viewer's rights can end between their check and the read. Other viewers must not be told that jobs are missing.
+func TestRefusalSpoilsNoJobs(t *testing.T) {
+	t.Parallel()
+	var faults grpcfault.Injector
+	cluster := clustertest.Start(t, 1)
+	putOverdueJob(t, cluster.Client(t), "nightly")
+	shared := newConsole(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: faults.DialOptions()}).cacheFor([]string{""})
+
+	faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+	require.Eventually(t, require.Timeout, 50*time.Millisecond, "the viewer is refused", func() bool {
+		shared.jobs = jobList{}
+		_, err := shared.getJobs(t.Context())
+		return errors.Is(err, rpctypes.ErrPermissionDenied)
+	})
+	if !shared.jobs.expires.IsZero() {
+		t.Errorf("got the jobs %+v in the cache, want none", shared.jobs)
 	}
 }
 
@@ -72,12 +101,13 @@ func TestExpiredDataIsReplaced(t *testing.T) {
 	old := now.Add(-time.Hour)
 
 	t.Run("snapshot", func(t *testing.T) {
-		expired := &snapshot{at: old, expires: old, read: old, surveyed: old, stuck: 1, unchecked: 1}
-		expired.members = make([]member, 3)
+		expired := &snapshot{at: old, expires: old, read: old, stuck: 1, unchecked: 1}
+		v := &viewer{Request: httptest.NewRequestWithContext(t.Context(), "GET", Path, nil), prefixes: shared.prefixes, stream: true}
 		var s *snapshot
 		require.Eventually(t, require.Timeout, 50*time.Millisecond, "the locks and members are read", func() bool {
 			shared.latest.Store(expired)
-			s = require.Must(shared.get(t.Context(), true))(t)
+			c.surveyCacheFor(t.Context()).latest.Store(&surveyResult{members: make([]member, 3), at: old})
+			s = require.Must(c.snapshotFor(v))(t)
 			return s.read.After(old) && s.surveyed.After(old)
 		})
 

@@ -11,6 +11,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/shell"
 )
 
 // clusterPage is the data for the page about the cluster. Problems come first.
@@ -111,11 +112,15 @@ func problems(s *snapshot) []problem {
 		})
 	}
 
-	full := s.storeFull()
+	// A low quota may be why the store is full, so it comes before the advice to purge.
+	raised := alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)
+	full := len(raised) > 0
 	if full {
+		list = append(list, quotaProblems(s.members, true)...)
 		list = append(list, problem{
 			Summary: "The store is full: no lock can be acquired",
-			Impact:  "Records cannot be written either. Holders can still renew and release their locks.",
+			Impact: "The quota was reached on " + strings.Join(raised, ", ") + ". " +
+				"Records cannot be written either. Holders can still renew and release their locks.",
 			Steps: []step{{
 				"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
 				"fencelock store usage",
@@ -131,11 +136,17 @@ func problems(s *snapshot) []problem {
 		if m.ExpiresSoon() {
 			list = append(list, certificateProblem(m, s.at))
 		}
+		if m.DiskLow() {
+			list = append(list, diskProblem(m))
+		}
 		if m.Quota > 0 && m.DBSize*100/m.Quota >= 80 {
 			nearlyFull = append(nearlyFull, m.Name)
 		}
 	}
 
+	if !full {
+		list = append(list, quotaProblems(s.members, false)...)
+	}
 	if len(nearlyFull) > 0 && !full {
 		list = append(list, problem{
 			Summary: "The store on " + strings.Join(nearlyFull, ", ") + " is nearly full",
@@ -148,6 +159,38 @@ func problems(s *snapshot) []problem {
 	}
 
 	return append(list, versionProblems(s.members)...)
+}
+
+// quotaProblems returns a problem if the members that have answered have different quotas.
+func quotaProblems(members []member, full bool) []problem {
+	quotas := admin.DifferentQuotas(statesOf(members))
+	if quotas == "" {
+		return nil
+	}
+
+	p := problem{
+		Summary: "The members’ quotas differ: " + quotas,
+		Impact:  "The lowest quota limits the whole cluster.",
+		Steps:   []step{{"Raise --quota where it is lower, and restart those members one at a time.", "fencelock status"}},
+	}
+	if full {
+		p.Impact += " The store is full, so no lock can be acquired."
+		p.Steps = append(p.Steps, step{"Then clear the alarm. You may not need to purge anything.", "fencelock alarm clear"})
+	}
+	return []problem{p}
+}
+
+// diskProblem describes a member whose disk is nearly full.
+func diskProblem(m member) problem {
+	wanted := m.DiskWanted()>>20 + 1
+	return problem{
+		Summary: "The disk of " + m.String() + " is nearly full",
+		Impact:  fmt.Sprintf("It has %d MiB free. The member exits if that runs out.", *m.DiskFree>>20),
+		Steps: []step{{
+			fmt.Sprintf("Delete other files from the volume of its data directory, or enlarge it, until %d MiB are free.", wanted),
+			"fencelock status",
+		}},
+	}
 }
 
 // certificateProblem describes a member whose certificate has expired, or is about to.
@@ -166,12 +209,7 @@ func certificateProblem(m member, now time.Time) problem {
 
 // versionProblems returns a problem if the members that have answered run different versions.
 func versionProblems(members []member) []problem {
-	var states []admin.State
-	for _, m := range members {
-		states = append(states, m.State)
-	}
-
-	versions := admin.Versions(states)
+	versions := admin.Versions(statesOf(members))
 	if len(versions) < 2 {
 		return nil
 	}
@@ -301,7 +339,7 @@ func memberProblem(m member, members []member) problem {
 		p.Impact = "Its address refuses connections. It is a learner, so the quorum does not depend on it."
 
 	case up > all/2: // otherwise the quorum has just been lost, or only this console is cut off
-		p.Steps = append(p.Steps, step{"Replace it only if its disk is lost.", "fencelock member replace " + m.Name})
+		p.Steps = append(p.Steps, step{"Replace it only if its disk is lost.", shell.Command("member replace", []string{m.Name})})
 	}
 	return p
 }

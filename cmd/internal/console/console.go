@@ -4,7 +4,7 @@ import (
 	"context"
 	"embed"
 	"net/http"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // Path is the path of the list of locks. All other pages are below it.
@@ -50,8 +51,11 @@ type Console struct {
 	listing        chan struct{}
 	readingHistory chan struct{}
 
-	mu     sync.Mutex
-	caches map[string]*cache // keyed by the quoted prefixes
+	caches  idleMap[string, *cache] // keyed by the quoted prefixes
+	surveys idleMap[outgoing.Caller, *surveyCache]
+
+	// knownMembers comes from the last survey, whatever its login. It only says whom to ask if no endpoint lists the members.
+	knownMembers atomic.Pointer[[]member]
 }
 
 // New returns a console. The caller must close it.
@@ -74,7 +78,6 @@ func New(cfg Config) (*Console, error) {
 		compressing:    make(chan struct{}, maxCompressors),
 		listing:        make(chan struct{}, 1),
 		readingHistory: make(chan struct{}, maxHistoryReads),
-		caches:         map[string]*cache{},
 	}
 	c.open, c.stop = context.WithCancel(context.Background())
 

@@ -1,7 +1,9 @@
 package console
 
 import (
+	"context"
 	"errors"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -21,6 +24,23 @@ func TestLoginAdvice(t *testing.T) {
 		if got := strings.Contains(page.Body.String(), "only have certificates"); got != want {
 			t.Errorf("%v: advice about certificates: got %v, want %v", err, got, want)
 		}
+	}
+}
+
+type acceptedLogin struct{}
+
+func (acceptedLogin) Repeat() error { return nil }
+
+// On a slow cluster, a short login can expire twice while a page is read. The browser must keep the password.
+func TestLoginThatExpiresTwice(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	expired := s.handle(func(*viewer, *snapshot, *frame) error { return rpctypes.ErrInvalidAuthToken })
+
+	w := httptest.NewRecorder()
+	expired(w, httptest.NewRequestWithContext(context.WithValue(t.Context(), auth.LoginKey{}, acceptedLogin{}), "GET", Path, nil))
+	if w.Code != http.StatusServiceUnavailable {
+		t.Errorf("got %d, want 503: %s", w.Code, w.Body)
 	}
 }
 

@@ -7,10 +7,12 @@
 // sessions, and the operator's survey of the members. A request that finds the last snapshot
 // expired takes a new one, so a console that nobody looks at sends no requests. The locks are read
 // less often if that is expensive, but the members are surveyed every few seconds regardless. Viewers who may
-// read the same prefixes share snapshots through a cache, but each viewer's own permissions are
-// checked before every rendering. The cache is dropped a minute after the last viewer has left.
+// read the same prefixes share the locks through a cache, but each viewer's own permissions are
+// checked before every rendering. Only pages with the same login share a survey. A cache is dropped
+// a minute after its last viewer has left.
 //
 // A lock's page also reads its own queue for each rendering, so it is never older than the history that it shows.
+// It reads the session of the first waiter too, which is who would get the lock after a break.
 //
 // The jobs are cached beside the snapshot, and are read only for the pages that show them. The store
 // has no index of jobs, so each refresh scans a limited number of record keys for new jobs, and
@@ -40,8 +42,8 @@
 // page's body again whenever it has changed, and the script applies the differences. Without the
 // script, the pages work but do not update. A slow viewer skips snapshots, so nothing is queued.
 // If the viewer is refused, the stream logs in again, and looks up the viewer's prefixes again. If that does not help, it
-// replaces the page with the reason. A stream also sends an event every second, so that the script can mark the page as
-// old if the console hangs, or if it has been waiting for the cluster.
+// replaces the page with the reason and ends, and the script asks again after a few seconds. A stream also sends an event every
+// second, so that the script can mark the page as old if the console hangs, or if it has been waiting for the cluster.
 //
 // Each page has a template, which holds the markup, and a Go type, which reads the data and chooses
 // the sentences: lock.html and lockPage, for example. page.html and frame surround them all.

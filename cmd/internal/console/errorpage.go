@@ -18,6 +18,9 @@ import (
 // errorPage is the data for a page that says why the viewer's page cannot be shown.
 type errorPage struct{ Headline, Subline string }
 
+// errNewTokenRefused is not a reason to ask for a login: the password is right, and a 401 would make the browser forget it.
+var errNewTokenRefused = errors.New("a member has refused your login, although it was just renewed; it may have expired again")
+
 // loginError is the failure of a login, with or without a verdict on the password.
 type loginError struct{ error }
 

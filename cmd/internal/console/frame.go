@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/auth"
+	"github.com/fencelock/fencelock/internal/admin"
 )
 
 // frame is the data for page.html, the part that all pages have in common.
@@ -16,11 +17,13 @@ type frame struct {
 
 	User    string
 	Host    string
-	Cluster string // see clusterName
-	At      time.Time
+	Cluster string    // see clusterName
+	At      time.Time // when the page was true; zero if it says nothing that can change
 
 	Stuck int  // the number of stuck locks
 	Full  bool // the NOSPACE alarm is active
+
+	Quotas string // which members have which quota, if they differ
 
 	// These are set only during an outage.
 	Fault  string // why the locks cannot be read
@@ -45,6 +48,7 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		At:      s.at,
 		Stuck:   s.stuck,
 		Full:    s.storeFull(),
+		Quotas:  admin.DifferentQuotas(statesOf(s.members)),
 		All:     len(s.members),
 	}
 

@@ -75,12 +75,16 @@ func TestHeldSinceTheGrant(t *testing.T) {
 // Nothing runs before the first viewer comes, or after the last one has been gone for a while.
 func TestIdleConsole(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	if n := len(s.caches); n != 0 {
+	if n := len(s.caches.values()) + len(s.surveys.values()); n != 0 {
 		t.Errorf("got %d caches before the first page, want none", n)
 	}
 
 	awaitPage(t, s, "", "Nothing is locked")
-	s.cacheFor([]string{""}).idle.Reset(0)
+	s.caches.mu.Lock()
+	for _, entry := range s.caches.entries {
+		entry.idle.Reset(0)
+	}
+	s.caches.mu.Unlock()
 	awaitPage(t, s, "", "Nothing is locked")
 }
 

@@ -64,11 +64,18 @@ func choose(options []option, value string) option {
 	return options[i]
 }
 
-func historyLink(of string) string { return Path + "/history?" + url.Values{"of": {of}}.Encode() }
+// historyLink returns the address of the history of a name or prefix, even of one that would be trimmed if it were typed.
+func historyLink(of string) string {
+	query := url.Values{"of": {of}}
+	if diagnose.Trim(of) != of {
+		query.Set("exact", "1")
+	}
+	return Path + "/history?" + query.Encode()
+}
 
 func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	p := &historyPage{
-		Of:   strings.TrimSpace(v.FormValue("of")),
+		Of:   v.FormValue("of"),
 		At:   v.FormValue("at"),
 		Zone: s.at.Format("MST"),
 		Periods: []option{
@@ -79,6 +86,9 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 			{Value: "8760h", Name: "365 days"},
 		},
 		Shows: []option{{Name: "All events"}, {Value: "breaks", Name: "Breaks"}, {Value: "unusual", Name: "Breaks, expiries, refusals"}},
+	}
+	if v.FormValue("exact") == "" {
+		p.Of = diagnose.Trim(p.Of)
 	}
 	f.Template = "history"
 	f.Title = strings.TrimSpace("History " + p.Of)

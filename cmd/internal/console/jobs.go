@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/job"
@@ -76,7 +77,10 @@ func (c *cache) getJobs(ctx context.Context) (jobList, error) {
 
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	list := c.console.readJobs(limited, c.prefixes, c.jobs)
+	list, err := c.console.readJobs(limited, c.prefixes, c.jobs)
+	if err != nil {
+		return jobList{}, err
+	}
 	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
 		return jobList{}, ctx.Err()
 	}
@@ -91,11 +95,15 @@ func (c *cache) getJobs(ctx context.Context) (jobList, error) {
 }
 
 // readJobs continues the search of the previous list for as long as time allows, and then reads all jobs that are known.
-// If the search makes no progress, or a job cannot be read, the list is incomplete.
-func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobList) jobList {
+// If the search makes no progress, or a job cannot be read, the list is incomplete. The only error is a refusal, which
+// concerns this viewer alone.
+func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobList) (jobList, error) {
 	searchCtx, cancel := context.WithTimeout(ctx, requestTimeout/2) // leave time for the jobs themselves
 	defer cancel()
 	names, cursor, err := inspect.ScanJobNames(searchCtx, c.core, prefixes, previous.cursor)
+	if auth.Refused(err) {
+		return jobList{}, err
+	}
 	list := jobList{cursor: cursor, searched: previous.searched || err == nil}
 	advanced := err == nil || cursor != previous.cursor
 
@@ -107,6 +115,9 @@ func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobL
 
 	wanted := names[:min(len(names), maxJobs)]
 	for j, err := range inspect.Jobs(ctx, c.core, wanted) {
+		if auth.Refused(err) {
+			return jobList{}, err
+		}
 		if err == nil {
 			list.jobs = append(list.jobs, listedJobOf(j))
 		}
@@ -126,7 +137,7 @@ func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobL
 	}
 
 	list.complete = advanced && list.searched && len(names) < maxJobs && len(list.in(jobUnread)) == 0
-	return list
+	return list, nil
 }
 
 func listedJobOf(j inspect.Job) listedJob {

@@ -39,14 +39,15 @@ func TestSearchForJobsContinues(t *testing.T) {
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	prefixes := []string{"a/", "c/"}
-	stopped := c.readJobs(expired, prefixes, jobList{jobs: []listedJob{{name: "a/0"}}, cursor: c.space.Record("a/2", keys.RunKey)})
+	previous := jobList{jobs: []listedJob{{name: "a/0"}}, cursor: c.space.Record("a/2", keys.RunKey)}
+	stopped := require.Must(c.readJobs(expired, prefixes, previous))(t)
 	if stopped.searched || stopped.complete {
 		t.Fatalf("got %+v, want an unfinished search", stopped)
 	}
 
 	var list jobList
 	require.Eventually(t, time.Minute, time.Millisecond, "the list is complete", func() bool {
-		list = c.readJobs(t.Context(), prefixes, stopped)
+		list = require.Must(c.readJobs(t.Context(), prefixes, stopped))(t)
 		return list.complete
 	})
 	if got := len(list.in(jobOverdue)); got != 5 {

@@ -111,7 +111,7 @@ func newJobsPage(list jobList, query string, now time.Time) *jobsPage {
 
 // addSections fills the table with the jobs that match the search.
 func (p *jobsPage) addSections(list jobList, now time.Time) {
-	search := strings.ToLower(p.Query)
+	search := strings.ToLower(diagnose.Trim(p.Query))
 	shown := 0
 	for state, words := range jobWords {
 		section := jobSection{Title: words.title}

@@ -103,9 +103,6 @@ func (l lock) Dir() string { return l.Name[:strings.LastIndexByte(l.Name, '/')+1
 // Base returns the rest of the name.
 func (l lock) Base() string { return l.Name[len(l.Dir()):] }
 
-// Quoted returns the name, quoted for a shell if necessary.
-func (l lock) Quoted() string { return diagnose.ShellQuote(l.Name) }
-
 // longestWait is the waiter that has waited longest for a lock.
 type longestWait struct {
 	Owner string

@@ -118,6 +118,12 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		p.Records = c.recordTable(v, p.lock)
 	}
 
+	if len(p.Waiters) > 0 && !p.Outage() { // the page has its own copy of the waiters
+		next := &p.Waiters[0]
+		lease := int64(next.Lease)
+		next.LeaseStatus = diagnose.Leases(v.Context(), c.core, []int64{lease})[lease]
+	}
+
 	p.listEvents(&v.period, breaks)
 	p.listClaims()
 	p.HeldFor = v.period.heldSoFar(p.Holder().Token, p.snapshot.at)
@@ -213,6 +219,16 @@ func (p *lockPage) confirmBreak(token fencing.Token) {
 	} else if !p.Outage() {
 		p.Form.Failure = failedEnded
 	}
+}
+
+// BreakLink returns the address of the form that breaks the holder with a token. A browser ignores autofocus if the address has a
+// fragment, so only a form without a field gets one. Focusing the field scrolls to it.
+func (p *lockPage) BreakLink(token string) string {
+	link := p.Link() + "&break=" + token
+	if !p.MayBreak {
+		link += "#break"
+	}
+	return link
 }
 
 // HistoryLink returns the address of the lock's whole history.
@@ -318,13 +334,12 @@ func (p *lockPage) listClaims() {
 	p.Hidden = max(len(queue)-limit, 0)
 
 	for i, c := range queue[:len(queue)-p.Hidden] {
-		row := claimRow{Owner: owner(c), User: c.User, Token: c.Token.String(), Since: p.since(c)}
+		row := claimRow{Owner: owner(c), User: c.User, Token: c.Token.String(), Since: p.since(c), Warn: c.RenewalLag() > 0}
 		if i < len(p.Holders) {
 			row.State = p.holderState(c)
-			row.Warn = c.RenewalLag() > 0
 			row.Breakable = !p.Outage() && !p.ReadOnly
 		} else {
-			row.State = p.waiterState(i == len(p.Holders))
+			row.State = p.waiterState(c, i == len(p.Holders))
 		}
 		p.Claims = append(p.Claims, row)
 	}
@@ -344,10 +359,12 @@ func (p *lockPage) holderState(h diagnose.Claim) string {
 	return "Holding"
 }
 
-func (p *lockPage) waiterState(next bool) string {
+func (p *lockPage) waiterState(w diagnose.Claim, next bool) string {
 	switch {
 	case p.Outage():
 		return "Was waiting"
+	case w.RenewalLag() > 0:
+		return "Next, renewal overdue"
 	case p.Purpose() == keys.Election:
 		return "On standby"
 	case next:

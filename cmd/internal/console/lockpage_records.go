@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -83,7 +84,7 @@ func (c *Console) recordTable(v *viewer, l lock) *recordTable {
 		return nil
 	}
 
-	table := &recordTable{Command: peekCommand("list", l.Name), Lookup: lookup}
+	table := &recordTable{Command: shell.Command("kv list", []string{l.Name}, "--peek"), Lookup: lookup}
 	if list.total > len(list.records) {
 		table.Caption = "The first " + thousands(len(list.records)) + " of " + thousands(list.total) + ", sorted by key"
 		if v.FormValue("keys") == "" {
@@ -125,21 +126,8 @@ func revealedRow(l lock, r record) recordRow {
 	if len(r.value) < r.size {
 		row.ShownBytes = len(r.value)
 		if row.Key == r.key {
-			row.Command = peekCommand("get", l.Name, r.key)
+			row.Command = shell.Command("kv get", []string{l.Name, r.key}, "--peek")
 		}
 	}
 	return row
-}
-
-// peekCommand returns a "fencelock kv" command that reads without the lock, quoted for a shell.
-func peekCommand(verb string, args ...string) string {
-	var words []string
-	for _, arg := range args {
-		words = append(words, diagnose.ShellQuote(arg))
-	}
-
-	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) { // it would be taken for a flag
-		return "fencelock kv " + verb + " --peek -- " + strings.Join(words, " ")
-	}
-	return "fencelock kv " + verb + " " + strings.Join(words, " ") + " --peek"
 }

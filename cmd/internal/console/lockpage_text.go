@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -202,6 +203,7 @@ func (p *lockPage) BreakAdvice() string {
 // breakText is the wording of the form that confirms a break.
 type breakText struct {
 	Successor  string // who has the lock afterward
+	Warning    string // why the successor may never use the lock
 	Fenced     string // where the holder will be refused
 	Unfenced   string // where the holder can still write
 	Precaution string // what to do before the break
@@ -232,12 +234,30 @@ func (p *lockPage) BreakText() breakText {
 		text.Successor = "The other holders keep it."
 	case len(p.Waiters) > 0:
 		text.Successor = owner(p.Waiters[0]) + " is next in line."
+		text.Warning = successorWarning(p.Waiters[0])
 	}
 
 	if p.Victim.Manual() {
 		text.Precaution = "Nobody is notified, so tell " + owner(*p.Victim) + " first."
 	}
 	return text
+}
+
+// successorWarning describes the session of the waiter that is next in line, unless it is being renewed.
+func successorWarning(next diagnose.Claim) string {
+	switch {
+	case next.RenewalLag() > 0:
+		return "It has stopped renewing its session, so it may be paused, dead or disconnected. It would still take this holder’s place, " +
+			"and keep it until its claim expires in " + longDuration(timeLeft(next)) + "."
+	case next.Stale(), next.Unchecked():
+		return next.DescribeSession()
+	}
+	return ""
+}
+
+// BreakCommand returns the shell command that does what the form would.
+func (p *lockPage) BreakCommand() string {
+	return shell.Command("break", []string{p.Name}, "--token", p.Form.Token.String(), "--reason", "…")
 }
 
 // NotifiesHolder reports whether the claim is known to belong to a process, which is sent the reason for a break.
@@ -271,9 +291,9 @@ func (p *lockPage) ShowsNote() bool {
 // InspectCommand returns the shell command that shows this lock or semaphore.
 func (p *lockPage) InspectCommand() string {
 	if p.Semaphore {
-		return "fencelock semaphore " + p.Quoted()
+		return shell.Command("semaphore", []string{p.Name})
 	}
-	return "fencelock inspect " + p.Quoted()
+	return shell.Command("inspect", []string{p.Name})
 }
 
 // EventsCaption says which period the table of events covers.

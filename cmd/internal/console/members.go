@@ -15,7 +15,6 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -40,25 +39,19 @@ type member struct {
 	Expires time.Time // when the member's client-facing certificate expires; zero if it has none
 }
 
-// updateMembers surveys the members. It fails if they do not accept the viewer's login, because their state is then unknown.
-func (c *Console) updateMembers(ctx context.Context, s *snapshot) error {
-	found, err := survey(ctx, c.admin, s.members)
+// surveyAsViewer is like survey, but fails if the members do not accept the viewer's login, because their state is then unknown.
+func (c *Console) surveyAsViewer(ctx context.Context, known []member, outage bool) ([]member, error) {
+	found, err := survey(ctx, c.admin, known)
 
 	// A member without a leader refuses no token, because the others may know better. It only says that it is unavailable.
 	caller, _ := outgoing.CallerOf(ctx)
 	if err == nil && caller.Token != "" && !anyUp(found) && slices.ContainsFunc(c.probe(ctx), admin.State.Answered) {
-		found, err = survey(ctx, c.admin, s.members) // the member may have just come back
-		if err == nil && !anyUp(found) && (len(found) > 0 || s.outage) {
-			err = errTokenIgnored
+		found, err = survey(ctx, c.admin, known) // the member may have just come back
+		if err == nil && !anyUp(found) && (len(found) > 0 || outage) {
+			return nil, errTokenIgnored
 		}
 	}
-	if err != nil {
-		return err
-	}
-
-	s.members = found
-	s.surveyed = time.Now()
-	return nil
+	return found, err
 }
 
 func anyUp(members []member) bool {
@@ -190,15 +183,17 @@ func dial(ctx context.Context, address string) (expires time.Time, _ error) {
 func alarmed(all []member, kind etcdserverpb.AlarmType) []string {
 	var names []string
 	for _, m := range all {
-		for _, text := range m.Errors {
-			var alarm etcdserverpb.AlarmMember
-			if prototext.Unmarshal([]byte(text), &alarm) != nil || alarm.Alarm != kind { // not every error is an alarm
+		for _, alarm := range m.Alarms {
+			if alarm.Type != kind {
 				continue
 			}
 
-			name := "some members"
-			if i := slices.IndexFunc(all, func(m member) bool { return m.ID == alarm.MemberID }); i >= 0 {
-				name = all[i].Name
+			name := alarm.Member
+			switch {
+			case alarm.MemberID == 0:
+				name = "some members"
+			case name == "":
+				name = "a former member"
 			}
 			if !slices.Contains(names, name) {
 				names = append(names, name)
@@ -211,6 +206,15 @@ func alarmed(all []member, kind etcdserverpb.AlarmType) []string {
 // storeFull reports whether any member has raised the NOSPACE alarm.
 func (s *snapshot) storeFull() bool {
 	return len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0
+}
+
+// statesOf returns what the members have reported.
+func statesOf(members []member) []admin.State {
+	var states []admin.State
+	for _, m := range members {
+		states = append(states, m.State)
+	}
+	return states
 }
 
 // voters returns the number of members that vote, and how many of them are up.

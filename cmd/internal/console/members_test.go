@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"crypto/x509"
 	"fmt"
 	"net/http/httptest"
@@ -131,4 +132,25 @@ func TestPagesNameTheCluster(t *testing.T) {
 	for _, page := range []string{"", "/lock?name=a", "/history", "/cluster"} {
 		awaitPage(t, s, page, fmt.Sprintf(">Cluster %x: %s<", list.Header.ClusterId, list.Members[0].Name))
 	}
+}
+
+// Each page shows the members as they answer its own login, whoever has asked them last.
+func TestLoginsShareNoSurvey(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	s := newConsole(t, client.Config{Endpoints: c.Endpoints()[:1]})
+	certified := hooks.Of(c.Members[0]).OnBehalf(t.Context(), &x509.Certificate{})
+	pageFor := func(ctx context.Context) string {
+		w := httptest.NewRecorder()
+		s.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", Path+"/cluster", nil))
+		return w.Body.String()
+	}
+
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "both viewers get their own pages", func() bool {
+		limited, full := pageFor(certified), pageFor(t.Context())
+		if strings.Contains(limited, "3 of 3") || strings.Contains(full, "with a certificate") {
+			t.Fatalf("a viewer got the other's survey; with a certificate: %s\nwithout: %s", limited, full)
+		}
+		return strings.Contains(limited, "1 responding, 2 unknown") && strings.Contains(full, "3 of 3 responding")
+	})
 }

@@ -22,10 +22,11 @@ func TestReloadAfterAnOutage(t *testing.T) {
 // A stream looks for the end of an outage right away, however long its page has waited for the members.
 func TestStreamDoesNotPauseInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &Console{caches: map[string]*cache{}}
+		c := &Console{}
 		v := &viewer{Request: httptest.NewRequest("GET", Path, nil), prefixes: []string{""}, stream: true}
 		now := time.Now()
-		c.cacheFor(v.prefixes).latest.Store(&snapshot{outage: true, at: now, surveyed: now, expires: now.Add(minAge)})
+		c.cacheFor(v.prefixes).latest.Store(&snapshot{outage: true, at: now, expires: now.Add(minAge)})
+		c.surveyCacheFor(v.Context()).latest.Store(&surveyResult{outage: true, at: now})
 		slowPage := func(*viewer, *snapshot, *frame) error {
 			time.Sleep(requestTimeout)
 			return nil

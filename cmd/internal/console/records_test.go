@@ -130,7 +130,7 @@ func TestRecordsNeedTheViewersRights(t *testing.T) {
 	require.NoError(t, operator.EnableAuth(ctx))
 
 	c := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
-	open := &viewer{prefixes: []string{"team/"}, stream: true}
+	open := &viewer{prefixes: []string{"team/"}, prefixesExpire: time.Now().Add(time.Hour), stream: true}
 	await := func(want string) (page string) {
 		t.Helper()
 		login := require.Must(etcd.Authenticate(ctx, "ann", "secret"))(t)

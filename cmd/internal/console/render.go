@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
@@ -25,11 +27,12 @@ const (
 // templates parses the pages when the first one is needed, and not at the start of every command.
 var templates = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"owner":     owner,
-		"duration":  longDuration,
-		"thousands": thousands,
-		"count":     count,
-		"visible":   diagnose.Visible,
+		"owner":       owner,
+		"duration":    longDuration,
+		"thousands":   thousands,
+		"count":       count,
+		"visible":     diagnose.Visible,
+		"historyLink": historyLink,
 	}).ParseFS(files, "*.html"))
 })
 
@@ -70,24 +73,26 @@ func (c *Console) renderOrReadmit(v *viewer, page pageFunc, name string) (html [
 		return html, next, err
 	}
 
+	loggedInAgain := auth.NeedsLogin(err)
 	if err := v.readmit(err); err != nil {
 		return nil, next, err
 	}
-	return c.render(v, page, name)
+
+	html, next, err = c.render(v, page, name)
+	if loggedInAgain && errors.Is(err, rpctypes.ErrInvalidAuthToken) && !errors.Is(err, errTokenIgnored) {
+		return nil, next, errNewTokenRefused
+	}
+	return html, next, err
 }
 
 // render executes the template "page" or "body" with the current snapshot. It also returns when
 // the page should be rendered again.
 func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, next time.Time, err error) {
-	if len(v.prefixes) == 0 {
-		prefixes, err := c.readablePrefixes(v.Request)
-		if err != nil {
-			return nil, next, err
-		}
-		v.prefixes = prefixes
+	if err := c.updatePrefixes(v); err != nil {
+		return nil, next, err
 	}
 
-	s, err := c.cacheFor(v.prefixes).get(v.Context(), v.stream)
+	s, err := c.snapshotFor(v)
 	if err != nil {
 		return nil, next, err
 	}

@@ -3,6 +3,7 @@
 
 // These durations are in milliseconds.
 const silenceTimeout = 5_000 // after this long without a sign of life, the page is marked as out of date
+const errorSilenceTimeout = 15_000 // replaces it on an error page, whose stream may begin only after a login has timed out
 const streamTimeout = 35_000 // after this much longer, the stream is replaced
 const hiddenPollInterval = 20_000
 const reconnectDelay = 3_000
@@ -32,7 +33,12 @@ function connect() {
 
 // expectLife waits for the next event. The server sends one every second, even while it waits for the cluster.
 function expectLife() {
-  schedule(onSilence, silenceTimeout)
+  schedule(onSilence, showsError() ? errorSilenceTimeout : silenceTimeout)
+}
+
+// showsError reports whether this is an error page. Its stream ends after one update, which is not a failure.
+function showsError() {
+  return document.querySelector("header").hasAttribute("data-error")
 }
 
 function onUpdate({ data }) {
@@ -44,9 +50,9 @@ function onUpdate({ data }) {
   expectLife()
 
   // A browser allows six connections to a server across all tabs, so hidden tabs poll instead.
-  if (document.hidden) {
+  if (document.hidden || showsError()) {
     stream.close()
-    schedule(connect, hiddenPollInterval)
+    schedule(connect, document.hidden ? hiddenPollInterval : reconnectDelay)
   }
 }
 
@@ -59,7 +65,8 @@ function restoreFields(focused) {
 }
 
 function onStall() {
-  markAsOld("the console is waiting for the cluster")
+  // Confirming an error takes as long as the timeouts that have caused it.
+  if (!showsError()) markAsOld("the console is waiting for the cluster")
   expectLife()
 }
 
@@ -76,13 +83,16 @@ function onConnectionLost() {
 
 // markAsOld marks the page as out of date until the next update arrives.
 function markAsOld(cause) {
-  const live = document.querySelector(".live")
-  const time = live.querySelector("time")
-  if (!time) return // an error page shows no state
+  const time = document.querySelector(".live time")
+  if (!time) return // the page says nothing that can change
 
-  live.replaceChildren(`Not live: ${cause}. Showing the state as of `, time, ".")
-  live.classList.add("lost")
-  document.querySelector("main").classList.add("old")
+  const notice = document.querySelector(".lost") ?? document.createElement("p")
+  notice.className = "lost"
+  notice.textContent = `Not live: ${cause}. Showing the state as of ${time.textContent}.`
+
+  const main = document.querySelector("main")
+  main.before(notice)
+  main.classList.add("old")
 }
 
 // sync makes the element old equal to next. It leaves unchanged nodes alone, which preserves the

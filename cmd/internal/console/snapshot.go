@@ -30,6 +30,7 @@ type snapshot struct {
 
 	graph *diagnose.Graph // who waits for whom among the locks; nil if they have never been read
 
+	// These depend on the login, so they are set only in a viewer's own copy.
 	members  []member  // sorted by name
 	surveyed time.Time // when the last survey of the members ended
 }

@@ -22,7 +22,7 @@ func TestPageThatWaitsIsMarkedAsOld(t *testing.T) {
 		{true, 20 * time.Second, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			c := &Console{caches: map[string]*cache{}}
+			c := &Console{}
 			ctx, cancel := context.WithTimeout(t.Context(), test.waits)
 			defer cancel()
 			v := &viewer{Request: httptest.NewRequestWithContext(ctx, "GET", Path, nil), prefixes: []string{""}, stream: true}

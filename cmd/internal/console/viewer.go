@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -17,6 +18,9 @@ import (
 // but never denies it, because the other members may know of newer permissions.
 const denialTimeout = time.Second
 
+// minPrefixesAge is how long an open page reuses its viewer's prefixes. Reading the user and each of its roles goes through Raft.
+const minPrefixesAge = 5 * time.Second
+
 // viewer is a request for a page. If it is a stream, it lasts for many renderings.
 type viewer struct {
 	*http.Request
@@ -24,6 +28,9 @@ type viewer struct {
 	stream   bool
 	cost     costMeter // of rendering
 	health   health    // of the cluster, at the last rendering
+
+	prefixesExpire time.Time // when to look up the prefixes again
+	prefixesCost   costMeter
 
 	// Unlike snapshots, the history is not shared. It is read with each viewer's own credentials.
 	period cachedHistory // the events that the page lists
@@ -61,6 +68,28 @@ func (v *viewer) readmit(refusal error) error {
 	if err := login.Repeat(); err != nil {
 		return loginError{err}
 	}
+	return nil
+}
+
+// updatePrefixes looks up the viewer's prefixes if they are unknown or have expired. The loss of a prefix shows at once, as a
+// refusal, but nothing announces a grant. If a repeated lookup gets no answer, the viewer keeps the prefixes that it has.
+func (c *Console) updatePrefixes(v *viewer) error {
+	start := time.Now()
+	known := len(v.prefixes) > 0
+	mayGainSome := auth.LoggedIn(v.Context()) && !slices.Contains(v.prefixes, "")
+	if known && (!mayGainSome || v.health.outage || start.Before(v.prefixesExpire)) {
+		return nil
+	}
+
+	prefixes, err := c.readablePrefixes(v.Request)
+	if err != nil && (!known || auth.Refused(err)) {
+		return err
+	}
+	if err == nil && !slices.Equal(prefixes, v.prefixes) { // the history that has been read covers other prefixes
+		*v = viewer{Request: v.Request, stream: v.stream, prefixes: prefixes}
+	}
+
+	v.prefixesExpire = time.Now().Add(max(cacheAge(v.prefixesCost.measure(time.Since(start))), minPrefixesAge))
 	return nil
 }
 

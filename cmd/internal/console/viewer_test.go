@@ -70,7 +70,7 @@ func TestUsersShareSnapshots(t *testing.T) {
 
 	awaitPageAs("ann", http.StatusOK, "first")
 	awaitPageAs("bob", http.StatusOK, "first")
-	if got := len(s.caches); got != 1 {
+	if got := len(s.caches.values()); got != 1 {
 		t.Errorf("got %d caches, want 1", got)
 	}
 	awaitPageAs("eve", http.StatusForbidden, "")
@@ -107,6 +107,7 @@ func TestSnapshotNeedsAllItsPrefixes(t *testing.T) {
 	login := require.Must(etcd.Authenticate(ctx, "ann", "secret"))(t)
 	asAnn := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 	open := &viewer{Request: httptest.NewRequestWithContext(asAnn, "GET", Path, nil), prefixes: both, stream: true}
+	open.prefixesExpire = shared.expires
 	page := func(*viewer, *snapshot, *frame) error { return errors.New("the page is shown") }
 	require.Eventually(t, time.Minute, 50*time.Millisecond, "the open page is refused", func() bool {
 		_, _, err := c.render(open, page, "body")
@@ -116,7 +117,7 @@ func TestSnapshotNeedsAllItsPrefixes(t *testing.T) {
 	// The page goes on with the first prefix, and without the history that it has read of both.
 	open.Request = httptest.NewRequestWithContext(asAnn, "GET", Path+"/history", nil)
 	open.SetBasicAuth("ann", "secret")
-	open.health = require.Must(c.cacheFor(both[:1]).get(asAnn, true))(t).health()
+	open.health = require.Must(c.snapshotFor(&viewer{Request: open.Request, prefixes: both[:1]}))(t).health()
 	open.period = cachedHistory{at: time.Now(), expires: shared.expires}
 	open.period.Events = []history.Event{{Time: time.Now(), Kind: history.Acquired, Lock: "team/a", Token: 1, Owner: "a teammate"}}
 	body, _, err := c.renderOrReadmit(open, c.historyPage, "body")

@@ -36,6 +36,12 @@ func (b *browser) wantFormAgain(headline, cause, reason string) {
 	b.wantValue("reason", reason)
 }
 
+// reopenAt opens the present page at another console.
+func (b *browser) reopenAt(present, other string) {
+	b.Helper()
+	b.open(strings.Replace(do(b, chromedp.Evaluate[string](`location.href`)), present, other, 1))
+}
+
 func (f *fixture) wantHolder(name, want string) {
 	f.Helper()
 	info := require.Must(f.newClient("observer").Inspect(f.Context(), name))(f)
@@ -51,8 +57,12 @@ func TestFailedBreak(t *testing.T) {
 	for _, owner := range []string{"first:1", "second:2"} {
 		f.claim(f.space.Queue("deploy"), owner, 0, nil, "")
 	}
+	address := f.startConsoleWith(client.Config{RequestTimeout: require.Timeout})
+
+	// Only the console whose writes hang has a short timeout, since any request can take a second on a busy machine.
 	var faults grpcfault.Injector
-	address := f.startConsoleWith(client.Config{DialOptions: faults.DialOptions(), RequestTimeout: time.Second})
+	writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Hang)
+	hanging := f.startConsoleWith(client.Config{DialOptions: faults.DialOptions(), RequestTimeout: time.Second})
 
 	b := newBrowser(t)
 	b.open(address + "/lock?name=deploy")
@@ -70,11 +80,14 @@ func TestFailedBreak(t *testing.T) {
 
 	// The write gets no answer. A later attempt that certainly fails does not settle that.
 	const reason, unknown = "INC-7 hangs", "It is not known whether deploy was broken."
-	faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Hang)
-	b.submitBreak(reason)
+	b.reopenAt(address, hanging)
+	require.Eventually(t, time.Minute, time.Millisecond, "a break gets as far as its write", func() bool {
+		b.submitBreak(reason)
+		return len(writes.Taken()) > 0
+	})
 	b.wantFormAgain(unknown, "did not confirm", reason)
 	b.wantFitEverywhere("break-unknown")
-	faults.Clear()
+	b.reopenAt(hanging, address)
 	do(b, chromedp.Reload())
 	b.wantFormAgain(unknown, "did not confirm", reason)
 	f.wantHolder("deploy", "first:1")
@@ -82,7 +95,7 @@ func TestFailedBreak(t *testing.T) {
 	b.wantFormAgain(unknown, "The reason is blank", " ")
 
 	again := do(b, chromedp.Evaluate[string](`location.href`))
-	b.open(strings.Replace(again, address, f.startConsole(false)+"/console", 1))
+	b.reopenAt(address, f.startConsole(false)+"/console")
 	b.submitBreak(reason)
 	b.awaitText(".reason", "--console-break")
 	b.wantValue("reason", reason)
@@ -104,6 +117,33 @@ func TestFailedBreak(t *testing.T) {
 	b.awaitText(".ask h2", "does not hold deploy")
 	b.wantValue("reason", reason)
 	b.wantFitEverywhere("break-too-late")
+}
+
+// A break would hand the lock to a waiter that has stopped, so the form warns of that.
+func TestBreakBeforeAStoppedWaiter(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 1)
+	b := newBrowser(t)
+	address := f.startConsole(true)
+	queue := f.space.Queue("-dash")
+	f.claim(queue, "first:1", 0, nil, "")
+
+	lease := require.Must(f.etcd.Grant(t.Context(), 60))(t).ID // overdue after 21 s, which leaves a busy machine 39 s
+	f.put(queue, "second:2", 0, nil, "", lease)
+	b.open(address + "/console/lock?name=-dash")
+	b.click(".claims a")
+	b.awaitText(".ask", "second:2 is next in line.")
+	b.awaitText(".ask .warn", "It has stopped renewing its session")
+	b.wantText(".claims .warn", "Next, renewal overdue")
+	b.wantFitEverywhere("break-stopped-waiter")
+
+	require.Must(f.etcd.KeepAliveOnce(t.Context(), lease))(t)
+	b.awaitTrue(`!document.querySelector(".ask .warn, .claims .warn")`)
+	b.wantText(".ask", "second:2 is next in line.")
+
+	b.reopenAt(address, f.startConsole(false))
+	token := do(b, chromedp.Evaluate[string](`document.querySelector(".claims .token").textContent`))
+	b.wantText(".ask", "fencelock break --token "+token+" --reason '…' -- -dash")
 }
 
 // Without a quorum, the form stays open with its text, and comes back after it has been submitted.
@@ -153,6 +193,8 @@ func TestBreakWithoutAQuorum(t *testing.T) {
 	})
 
 	b.awaitText("h1", "was held")
+	b.awaitText("#outage", "last known state")
+	b.wantInViewAtTheEnd("#outage")
 	b.wantValue("reason", reason)
 	b.wantFitEverywhere("break-in-outage")
 

@@ -77,7 +77,7 @@ func newSecuredCluster(t *testing.T, members int, loginTTL time.Duration) *secur
 
 func (c *securedCluster) breakLock(t *testing.T, name string) {
 	t.Helper()
-	held := require.Must(c.root.Lock(t.Context(), name))(t)
+	held := require.Must(c.root.Acquire(t.Context(), name, client.Options{Labels: map[string]string{"ticket": "INC-42"}}))(t)
 	require.NoError(t, c.root.Break(t.Context(), client.Claim{Lock: name, Token: held.Token()}, "it hangs"))
 }
 
@@ -203,6 +203,18 @@ func TestHistoryOfSeveralPrefixes(t *testing.T) {
 	b.wantFitEverywhere("history-name")
 	b.click("#below a")
 	b.awaitText("h1", "1 break under orders/eu/ in the last 24 hours.")
+
+	// A page that is open takes in a prefix that is granted.
+	b.open(c.console + "/history?show=breaks")
+	b.recordTexts()
+	b.awaitUpdate()
+	require.NoError(t, c.operator.Grant(t.Context(), "mara", c.space, "secret/", admin.ReadOnly, nil))
+	b.awaitText("h1", "3 breaks under billing/, orders/, search/ and secret/")
+	b.wantNeverShown("connection was lost", "2 breaks under billing/, orders/, search/ and secret/")
+
+	// A break has the labels of its claim, although the acquisition is not listed.
+	b.wantText(".events .broken", "labels: ticket=INC-42")
+	b.wantFitEverywhere("history-breaks")
 }
 
 // A value leaves the page together with the right to read it, and the page says why.

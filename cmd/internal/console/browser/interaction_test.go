@@ -84,10 +84,30 @@ func TestTabsAndLostConnections(t *testing.T) {
 	f.claim(f.space.Queue("a"), "ann", 0, nil, "")
 	b.awaitTrue(`document.querySelector("h1").textContent == "1 lock is held. No other process is waiting."`)
 
+	for i := range 60 {
+		f.claim(f.space.Queue(fmt.Sprint("lock-", i)), "ann", 0, nil, "")
+	}
+	b.awaitText("h1", "61 locks are held.")
+
 	require.NoError(t, server.Listener.Close())
 	server.CloseClientConnections()
 	b.awaitTrue(`document.querySelector(".lost").textContent.startsWith("Not live: the connection was lost. Showing the state as of ")`)
-	b.screenshot("lost")
+	b.wantFitEverywhere("lost")
+	b.wantInViewAtTheEnd(".lost")
+}
+
+// wantInViewAtTheEnd scrolls to the end of the page, on a wide and a narrow screen, and checks that an element can still be seen.
+func (b *browser) wantInViewAtTheEnd(selector string) {
+	b.Helper()
+	const inView = `(element => {
+		scrollTo(0, document.body.scrollHeight)
+		const box = element.getBoundingClientRect()
+		return scrollY > 200 && element.contains(document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2))
+	})(document.querySelector(%q))`
+	for _, width := range []int64{1280, 390} {
+		b.emulate(width, "light")
+		b.awaitTrue(fmt.Sprintf(inView, selector))
+	}
 }
 
 // A break asks for confirmation, and then the next waiter gets the lock. Without a login or
@@ -131,8 +151,11 @@ func TestBreak(t *testing.T) {
 	b.awaitTrue(`!document.querySelector(".ask").checkValidity()`) // without a reason
 
 	const reason = "job/42 hangs, ask jack" // contains "/", "j" and "k", which are keyboard shortcuts
-	b.typeInto("input[name=reason]", reason)
+	b.awaitTrue(`document.activeElement.name == "reason"`)
+	do(b, chromedp.KeyEvent(reason))
 	b.awaitUpdate()
+	b.wantValue("reason", reason)
+	b.wantNoText("stopped renewing")
 	b.screenshot("break")
 	b.click(".ask button")
 	b.awaitTrue(`document.querySelector(".reason b").textContent == "second:2"`)

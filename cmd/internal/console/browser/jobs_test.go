@@ -76,4 +76,7 @@ func TestJobs(t *testing.T) {
 	b.typeInto("input[type=search]", "mailer")
 	b.awaitTrue(fmt.Sprintf(names, "", "cron/digest"))
 	b.awaitText("[role=status]", "Showing 1 of 300 jobs.")
+
+	b.fill("q", " cron/backup ")
+	b.awaitTrue(fmt.Sprintf(names, "", "cron/backup"))
 }

@@ -72,6 +72,10 @@ func TestFindByName(t *testing.T) {
 		{"/lock?name=uploads", ".reason", "1 of 1 permits are taken."},
 		{"/lock?name=accounts/4217&kind=semaphore", ".related", "The lock with the same name is in use."},
 		{"/lock?name=accounts/4217+", "h1", `"accounts/4217 " is free`},
+		{"/history?of=accounts/4217%E2%80%8B", "h1", "for the lock accounts/4217 "},
+		{"/lock?name=accounts/4217+", `#events a[href*="exact=1&of=accounts%2F4217+"]`, "Full history"},
+		{"/lock?name=-dash", ".facts", "fencelock inspect -- -dash"},
+		{"/lock?name=-dash&kind=semaphore", ".facts", "fencelock semaphore -- -dash"},
 		{"/lock?name=accounts", ".related", "It is a prefix of 1 name that is in use."},
 	} {
 		b.open(address + c.page)
@@ -169,11 +173,14 @@ func TestRecordByKey(t *testing.T) {
 func (b *browser) fill(name, text string) {
 	b.Helper()
 	b.awaitTrue(fmt.Sprintf(`document.readyState == "complete" && document.querySelector("input[name=%s]")`, name))
-	do(b, chromedp.Evaluate[string](fmt.Sprintf(`document.querySelector("input[name=%s]").value = %q`, name, text)))
+	const paste = `(field => { field.value = %q; return field.dispatchEvent(new Event("input", {bubbles: true})) })
+		(document.querySelector("input[name=%s]"))`
+	do(b, chromedp.Evaluate[bool](fmt.Sprintf(paste, text, name)))
 }
 
 func (b *browser) wantValue(name, want string) {
 	b.Helper()
+	b.awaitTrue(`document.readyState == "complete"`)
 	got := do(b, chromedp.Evaluate[string](fmt.Sprintf(`document.querySelector("input[name=%s]")?.value ?? "no field"`, name)))
 	if got != want {
 		b.Errorf("the field %s: got %q, want %q", name, got, want)

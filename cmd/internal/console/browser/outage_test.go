@@ -67,6 +67,18 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 		}
 	}
 
+	// A member's own console dies with it. The page must not go on saying that the member responds.
+	survivor := f.startGateway(false)
+	b.open(strings.Replace(survivor.URL, "//", "//root:secret@", 1) + "/console")
+	b.awaitText("h1", "At least one member is responding")
+	b.recordTexts()
+	b.awaitUpdate()
+	b.wantNeverShown("connection was lost")
+	require.NoError(t, survivor.Listener.Close())
+	survivor.CloseClientConnections()
+	b.awaitText(".lost", "Not live: the connection was lost.")
+	b.screenshot("login-not-live")
+
 	f.cluster.Restart()
 	root, err := client.New(client.Config{Endpoints: f.cluster.Endpoints(), Username: "root", Password: "secret"})
 	require.NoError(t, err)
