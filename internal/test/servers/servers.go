@@ -362,6 +362,9 @@ func (s *Server) Launch(extra ...string) error {
 	return s.kind.started(s)
 }
 
+// Pid returns the ID of the server's process.
+func (s *Server) Pid() int { return s.process.cmd.Process.Pid }
+
 // Pause stops the server and its child processes, with SIGSTOP.
 func (s *Server) Pause() error { return s.process.pause() }
 

@@ -27,6 +27,8 @@ type clusterConfig struct {
 	TLS         bool `json:"tls"`
 	ClientCerts bool `json:"client_certs"` // implies TLS
 
+	peerTLS bool // needs TLS
+
 	issuer string // a value of --jwt-issuers with the prefix k8s/; it needs TLS
 
 	namespaces []string // one for each member; default: the members' own default
@@ -73,6 +75,10 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 		serverFlags = []string{"--client-cert", file("127.0.0.1.pem"), "--client-key", file("127.0.0.1.key")}
 		if cfg.ClientCerts {
 			serverFlags = append(serverFlags, "--client-cacert", c.CA, "--client-cert-auth")
+		}
+		if cfg.peerTLS {
+			serverFlags = append(serverFlags,
+				"--peer-cert", file("127.0.0.1-peer.pem"), "--peer-key", file("127.0.0.1-peer.key"), "--peer-cacert", file("peer-ca.pem"))
 		}
 		if cfg.issuer != "" {
 			serverFlags = append(serverFlags, "--jwt-issuers", cfg.issuer, "--auth-jwt-key", file("jwt.key"), "--client-cacert", c.CA)

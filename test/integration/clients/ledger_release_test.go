@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/internal/test/objection"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -28,7 +30,7 @@ func TestLedger(t *testing.T) {
 			l.awaitRecovery(t, f.name, l.everybody())
 		}
 
-		leader := l.cluster.members[l.leader(t)]
+		leader := l.cluster.members[leaderOf(t, l.etcd, l.cluster.Endpoints)]
 		leader.Kill(t)
 		l.recoverFrom(t, "the death of the leader")
 		l.saveSnapshot(t)
@@ -79,12 +81,12 @@ func (l *ledger) recoverFrom(t *testing.T, fault string) {
 	l.awaitRecovery(t, fault, l.everybody())
 }
 
-// leader returns the index of the member that leads the cluster.
-func (l *ledger) leader(t *testing.T) (index int) {
+// leaderOf returns the index of the member that leads the cluster.
+func leaderOf(t *testing.T, etcd *clientv3.Client, endpoints []string) (index int) {
 	t.Helper()
 	require.Eventually(t, testTimeout, 10*time.Millisecond, "a member is the leader", func() bool {
-		index = slices.IndexFunc(l.cluster.Endpoints, func(endpoint string) bool {
-			status, err := l.etcd.Status(t.Context(), endpoint)
+		index = slices.IndexFunc(endpoints, func(endpoint string) bool {
+			status, err := etcd.Status(t.Context(), endpoint)
 			return err == nil && status.Leader == status.Header.MemberId
 		})
 		return index >= 0
