@@ -22,7 +22,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
-	"github.com/fencelock/fencelock/internal/shell"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -171,9 +170,6 @@ func (id *LeaseID) UnmarshalText(text []byte) error {
 	*id = LeaseID(n)
 	return err
 }
-
-// ShellQuote is [shell.Quote].
-func ShellQuote(word string) string { return shell.Quote(word) }
 
 // Visible quotes a string that could disturb a table or a terminal, since other users choose
 // names and labels. It also quotes a string that begins with a quote, so that different strings never look the same.

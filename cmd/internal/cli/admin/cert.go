@@ -14,11 +14,11 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/shell"
 )
 
 // These are the names that docs/operations/install.md and the files in deploy/ use.
@@ -154,7 +154,7 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 	if peers := cfg.Server.Peers; out.members && len(peers) == len(made.Hosts) { // members that share a host need different commands
 		out.Server = fmt.Sprintf(
 			"fencelock server --peers %s --data-dir %s --tls-dir %s --auth-admins %s --listen-http %s",
-			diagnose.ShellQuote(strings.Join(peers, ",")), memberDataDir, memberTLSDir, admin.Root, "0.0.0.0:2382")
+			shell.Quote(strings.Join(peers, ",")), memberDataDir, memberTLSDir, admin.Root, "0.0.0.0:2382")
 	}
 	if len(made.Clients) == 0 && !out.members {
 		return out, nil
@@ -165,9 +165,9 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 		return certFiles{}, err
 	}
 	if list := strings.Join(endpoints, ","); list != "" {
-		out.Exports = append(out.Exports, "export FENCELOCK_CLIENT_ENDPOINTS="+diagnose.ShellQuote(list))
+		out.Exports = append(out.Exports, "export FENCELOCK_CLIENT_ENDPOINTS="+shell.Quote(list))
 	}
-	out.Exports = append(out.Exports, "export FENCELOCK_TLS_DIR="+diagnose.ShellQuote(made.Dir))
+	out.Exports = append(out.Exports, "export FENCELOCK_TLS_DIR="+shell.Quote(made.Dir))
 
 	if _, found, _ := certs.FindClient(made.Dir, admin.Root); found != admin.Root {
 		out.Auth = []string{"fencelock cert create --client root"}
@@ -176,7 +176,7 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 		if name == admin.Root || name == consoleUser {
 			continue
 		}
-		name = diagnose.ShellQuote(name)
+		name = shell.Quote(name)
 		out.Auth = append(out.Auth, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", name))
 		out.Client = cmp.Or(out.Client, fmt.Sprintf("fencelock lock %s/hello --user %[1]s", name))
 	}

@@ -16,10 +16,10 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/shell"
 )
 
 // added is the result of adding a learner, which has not been started yet.
@@ -118,7 +118,7 @@ func joinCommand(states []admin.State, m, replaced admin.Member) string {
 func secureFlags(c config.Client, m admin.Member) string {
 	flags := ""
 	if c.User != "" {
-		flags += " --user " + diagnose.ShellQuote(c.User)
+		flags += " --user " + shell.Quote(c.User)
 	}
 	if (c.TLSDir != "" || c.CACert != "") && strings.HasPrefix(m.Peers[0], "https:") {
 		flags += " --tls-dir " + memberTLSDir
