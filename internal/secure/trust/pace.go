@@ -3,7 +3,6 @@ package trust
 import (
 	"net"
 	"runtime"
-	"runtime/metrics"
 	"slices"
 	"sync"
 	"time"
@@ -15,27 +14,31 @@ import (
 // passes through would wait behind all of them, and holders would lose their locks to clients that have none yet. A limit on
 // the handshakes in progress would not do: they mostly wait for their clients, and much of a newcomer's cost comes afterwards.
 //
-// So handshakes wait in a pacer, where they cost nothing, and begin only as processors run out of other work. That needs no
-// estimate of a handshake's cost or of the machine's speed, and leaves no processor idle for long.
+// So handshakes wait in a pacer, where they cost nothing, and begin in rounds. After each round, the pacer measures how long a
+// goroutine has to wait for a processor. While that is short, the rounds grow, and otherwise they shrink and the pacer rests.
+// That needs no estimate of a handshake's cost or of the machine's speed.
 //
-// Holders that reconnect wait here too, because nothing tells them from newcomers before their handshakes.
+// Holders that reconnect wait here too, because nothing tells them from newcomers before their handshakes. So the pacer must not
+// wait for idle processors: after a failover there are none, and hundreds of holders need a handshake within seconds.
 
 const (
-	// paceInterval is the time between two rounds of handshakes. It is about what one costs a processor.
-	paceInterval = time.Millisecond
+	// minRound lets the work that a round causes reach the scheduler.
+	minRound = time.Millisecond
 
-	// maxPause is the longest time between two handshakes, so that a member that is never idle still admits clients.
-	maxPause = 100 * time.Millisecond
+	// maxDelay is how long a goroutine may wait for a processor. A renewal then takes well under a second.
+	maxDelay = 50 * time.Millisecond
+
+	// After a longer delay, the pacer rests for as long again, but at most for maxRest.
+	maxRest = time.Second
 
 	// maxHandshakeWait is the time that a member allows for a handshake.
 	maxHandshakeWait = 2 * time.Minute
 )
 
 // pacer decides when handshakes begin. The newest goes first, because its client is the least likely to give up before it
-// is done. Its goroutine ends one paceInterval after the last handshake has begun.
+// is done. Its goroutine runs only while handshakes wait, and for one more round.
 type pacer struct {
-	room  func() int // returns how many handshakes may begin now
-	begun time.Time  // when the latest one did; only run uses it
+	yield func() // lets the goroutines run that are waiting for a processor
 
 	mu      sync.Mutex
 	waiting []handshake // the oldest first
@@ -46,13 +49,6 @@ type handshake struct {
 	conn    net.Conn
 	arrived time.Time
 	begin   chan bool
-}
-
-// idleProcessors returns how many processors have no goroutine waiting for them, which may be negative.
-func idleProcessors() int {
-	runnable := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
-	metrics.Read(runnable)
-	return runtime.GOMAXPROCS(0) - int(runnable[0].Value.Uint64())
 }
 
 // await waits for the turn of a handshake. It returns false if the client has hung up, or has waited for too long.
@@ -72,15 +68,23 @@ func (p *pacer) await(conn net.Conn) bool {
 
 // run makes rounds until no handshake waits.
 func (p *pacer) run() {
-	for p.anyWaiting() {
-		room := p.room()
-		if time.Since(p.begun) >= maxPause {
-			room = max(room, 1)
+	processors := runtime.GOMAXPROCS(0)
+	for size := processors; p.anyWaiting(); {
+		begun := 0
+		for begun < size && p.beginNewest() {
+			begun++
 		}
-		for ; room > 0 && p.beginNewest(); room-- {
-			p.begun = time.Now()
+
+		due := time.Now().Add(minRound)
+		time.Sleep(minRound)
+		p.yield() // a goroutine that a timer wakes skips the queue
+
+		if delay := time.Since(due); delay <= maxDelay {
+			size = begun + processors
+		} else {
+			size = max(begun/2, 1)
+			time.Sleep(min(delay, maxRest))
 		}
-		time.Sleep(paceInterval)
 	}
 }
 

@@ -2,29 +2,38 @@ package trust
 
 import (
 	"io"
+	"maps"
 	"net"
 	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/tcp"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // turn is what became of a handshake.
 type turn struct {
-	number int
-	after  time.Duration // since the first one arrived
-	begun  bool
+	after time.Duration // since the first one arrived
+	begun bool
 }
 
-// arrive lets handshakes arrive one after another, all at the same time, and returns their turns, the earliest first.
-// Within one round, they are sorted by number.
+// slowScheduler returns a pacer on two processors, in which each round makes goroutines wait for the next of these delays.
+// The last one is repeated.
+func slowScheduler(t *testing.T, delays ...time.Duration) *pacer {
+	before := runtime.GOMAXPROCS(2)
+	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
+
+	return &pacer{yield: func() {
+		time.Sleep(delays[0])
+		delays = delays[min(1, len(delays)-1):]
+	}}
+}
+
+// arrive lets handshakes arrive one after another, all at the same time, and returns their turns in the same order.
 func arrive(p *pacer, conns ...net.Conn) []turn {
 	began := time.Now()
 	turns := make([]turn, len(conns))
@@ -32,63 +41,74 @@ func arrive(p *pacer, conns ...net.Conn) []turn {
 	for i, conn := range conns {
 		waiting.Go(func() {
 			begun := p.await(conn)
-			turns[i] = turn{i, time.Since(began), begun}
+			turns[i] = turn{time.Since(began), begun}
 		})
 		synctest.Wait()
 	}
-	waiting.Wait()
-	time.Sleep(2 * paceInterval) // the pacer's goroutine ends
 
-	slices.SortStableFunc(turns, func(a, b turn) int { return int(a.after - b.after) })
+	waiting.Wait()
+	time.Sleep(time.Minute) // the pacer's goroutine ends
+	return turns
+}
+
+// rounds returns the turns of handshakes that begin in rounds of these sizes, a time apart: the first handshake, and then the newest.
+func rounds(apart time.Duration, sizes ...int) (turns []turn) {
+	for i, size := range sizes {
+		turns = append(turns, slices.Repeat([]turn{{time.Duration(i) * apart, true}}, size)...)
+	}
+	slices.Reverse(turns[1:])
 	return turns
 }
 
 func TestPace(t *testing.T) {
-	const round, pause = paceInterval, maxPause
 	for name, c := range map[string]struct {
-		room int
-		want []turn
+		delay time.Duration
+		want  []turn
 	}{
-		"one processor is idle": {1, []turn{{0, 0, true}, {3, round, true}, {2, 2 * round, true}, {1, 3 * round, true}}},
-		"two are idle":          {2, []turn{{0, 0, true}, {2, round, true}, {3, round, true}, {1, 2 * round, true}}},
-		"none ever is":          {-900, []turn{{0, 0, true}, {3, pause, true}, {2, 2 * pause, true}, {1, 3 * pause, true}}},
+		"an idle member":    {0, rounds(minRound, 1, 3, 5, 7)},
+		"a busy one":        {maxDelay, rounds(minRound+maxDelay, 1, 3, 5, 7)},
+		"one that is late":  {2 * maxDelay, rounds(minRound+4*maxDelay, 1, 1, 1, 1)},
+		"one that is stuck": {5 * maxRest, rounds(minRound+6*maxRest, 1, 1, 1, 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
+			p := slowScheduler(t, c.delay)
 			synctest.Test(t, func(t *testing.T) {
-				p := &pacer{room: func() int { return c.room }}
-				for _, when := range []string{"at first", "after a rest"} {
-					if got := arrive(p, make([]net.Conn, 4)...); !slices.Equal(got, c.want) {
+				for _, when := range []string{"at first", "a second time"} {
+					if got := arrive(p, make([]net.Conn, len(c.want))...); !slices.Equal(got, c.want) {
 						t.Errorf("%s: got %v, want %v", when, got, c.want)
 					}
-					time.Sleep(time.Second)
 				}
 			})
 		})
 	}
 }
 
-// Clients that come one at a time are paced too, although the pacer's goroutine ends in between.
-func TestPaceOutlastsItsGoroutine(t *testing.T) {
+func TestRoundsShrinkAfterADelay(t *testing.T) {
+	p := slowScheduler(t, 0, 0, 0, time.Second, 0)
 	synctest.Test(t, func(t *testing.T) {
-		p := &pacer{room: func() int { return 0 }}
-		began := time.Now()
-		arrive(p, nil)
-		p.await(nil)
-		if got := time.Since(began); got != maxPause {
-			t.Errorf("got the second turn after %v, want %v", got, maxPause)
+		want := []int{1, 3, 5, 7, 3, 5}
+		sizes := map[time.Duration]int{}
+		for _, turn := range arrive(p, make([]net.Conn, 24)...) {
+			sizes[turn.after]++
 		}
-		time.Sleep(2 * paceInterval)
+
+		var got []int
+		for _, after := range slices.Sorted(maps.Keys(sizes)) {
+			got = append(got, sizes[after])
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("got rounds of %v, want %v", got, want)
+		}
 	})
 }
 
 func TestHandshakesDoNotWaitForEver(t *testing.T) {
+	const round = minRound + 50*time.Second + maxRest
+	p := slowScheduler(t, 50*time.Second)
 	synctest.Test(t, func(t *testing.T) {
-		const served = int(maxHandshakeWait/maxPause) + 1
-		turns := arrive(&pacer{room: func() int { return 0 }}, make([]net.Conn, served+5)...)
-		for _, got := range turns[served:] {
-			if got.begun || got.number > 5 || got.after != maxHandshakeWait+paceInterval {
-				t.Errorf("got %v, want one of the oldest refused after %v", got, maxHandshakeWait)
-			}
+		want := []turn{{0, true}, {3 * round, false}, {3 * round, false}, {2 * round, true}, {round, true}}
+		if got := arrive(p, make([]net.Conn, 5)...); !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
 		}
 	})
 }
@@ -101,31 +121,13 @@ func TestAbandonedHandshakeTakesNoTurn(t *testing.T) {
 	abandoned := require.Must(listener.Accept())(t)
 	defer abandoned.Close()
 	require.Must(io.ReadAll(abandoned))(t)
-	if got := tcp.Peek(abandoned); got != tcp.End {
-		t.Fatalf("got %v from the connection, want its end", got)
-	}
 
+	const round = minRound + 2*maxRest
+	p := slowScheduler(t, maxRest)
 	synctest.Test(t, func(t *testing.T) {
-		want := []turn{{0, 0, true}, {1, paceInterval, true}, {2, paceInterval, false}}
-		if got := arrive(&pacer{room: func() int { return 1 }}, nil, nil, abandoned); !slices.Equal(got, want) {
+		want := []turn{{0, true}, {round, true}, {round, false}}
+		if got := arrive(p, nil, nil, abandoned); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 	})
-}
-
-func TestIdleProcessors(t *testing.T) {
-	require.Eventually(t, require.Timeout, time.Millisecond, "a processor is idle", func() bool { return idleProcessors() > 0 })
-
-	var stop atomic.Bool
-	var busy sync.WaitGroup
-	defer busy.Wait()
-	defer stop.Store(true)
-	for range 4 * runtime.GOMAXPROCS(0) {
-		busy.Go(func() {
-			for !stop.Load() {
-				runtime.Gosched()
-			}
-		})
-	}
-	require.Eventually(t, require.Timeout, time.Millisecond, "none is idle", func() bool { return idleProcessors() <= 0 })
 }
