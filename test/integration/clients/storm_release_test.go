@@ -64,22 +64,26 @@ func TestStormOfNewcomers(t *testing.T) {
 	}
 }
 
-// Over HTTP, the holders that used the leader need a handshake with another member before they can renew.
+// All holders over HTTP use the leader, so each needs a handshake with another member before it can renew again.
 func TestLeaderDiesUnderAFleet(t *testing.T) {
-	all := fleets(t)
 	c := startFleetCluster(t, true)
-	running := []*worker{c.startFleet(t, all[0], 1500), c.startFleet(t, all[2], 2000)}
-
 	files := transport.TLSInfo{TrustedCAFile: c.CA, CertFile: c.file("root.pem"), KeyFile: c.file("root.key")}
 	secure := require.Must(files.ClientConfig())(t)
 	etcd := require.Must(clientv3.New(clientv3.Config{Endpoints: c.Endpoints, TLS: secure, Logger: zap.NewNop()}))(t)
 	defer etcd.Close()
-	c.members[leaderOf(t, etcd, c.Endpoints)].Kill(t)
 
+	all := fleets(t)
+	inGo := c.startFleet(t, all[0], 3000)
+	leader := leaderOf(t, etcd, c.Endpoints)
+	c.HTTP[0], c.HTTP[leader] = c.HTTP[leader], c.HTTP[0]
+	running := map[string]*worker{"Go": inGo, "JavaScript": c.startFleet(t, all[2], 500)}
+
+	wait.Sleep(t.Context(), lease.DefaultTTL/3) // each holder has renewed once
+	c.members[leader].Kill(t)
 	wait.Sleep(t.Context(), lease.DefaultTTL+5*time.Second) // every holder has then renewed or given up
-	for i, fleet := range running {
+	for name, fleet := range running {
 		if lost := fleet.do(ok, "hold"); lost != "0" {
-			t.Errorf("fleet %d: got %s lost locks, want none", i, lost)
+			t.Errorf("%s: got %s lost locks, want none", name, lost)
 		}
 	}
 }
@@ -106,7 +110,7 @@ func (c fleetCluster) config() client.Config {
 	return client.Config{Endpoints: c.Endpoints, TLSFiles: client.TLSFiles{CACert: c.CA}, Username: "ann", Password: password}
 }
 
-// startFleet returns once n clients hold their locks. It spreads their starts, and so their renewals, over a third of the TTL.
+// startFleet returns once n clients hold their locks. It spreads their starts, and so their renewals, over at least a third of the TTL.
 func (c fleetCluster) startFleet(t *testing.T, l language, n int) *worker {
 	endpoints := c.HTTP
 	if l.grpc {
