@@ -28,7 +28,7 @@ const (
 	// maxDelay is how long a goroutine may wait for a processor. A renewal then takes well under a second.
 	maxDelay = 50 * time.Millisecond
 
-	// After a longer delay, the pacer rests for as long again, but at most for maxRest.
+	// After a longer delay, the pacer sleeps for the length of that delay, but at most for maxRest.
 	maxRest = time.Second
 
 	// maxHandshakeWait is the time that a member allows for a handshake.

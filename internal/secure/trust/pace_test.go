@@ -1,9 +1,11 @@
 package trust
 
 import (
+	"crypto/tls"
 	"io"
 	"maps"
 	"net"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
@@ -11,6 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -129,5 +134,25 @@ func TestAbandonedHandshakeTakesNoTurn(t *testing.T) {
 		if got := arrive(p, nil, nil, abandoned); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
+	})
+}
+
+func TestListenersOfAPortShareThePace(t *testing.T) {
+	dir := t.TempDir()
+	files := Files{CertFile: filepath.Join(dir, "a.pem"), KeyFile: filepath.Join(dir, "a.key")}
+
+	synctest.Test(t, func(t *testing.T) {
+		require.Must(certs.Create(certs.Config{Dir: dir, Hosts: []string{"a"}}))(t)
+		reloader := require.Must(NewClientReloader(files, Files{}, zap.NewNop()))(t)
+
+		began := time.Now()
+		for _, listener := range []*tls.Config{reloader.ServerConfig("h2"), reloader.HTTPConfig()} {
+			require.Must(listener.GetConfigForClient(&tls.ClientHelloInfo{Conn: Expiring(nil)}))(t)
+			synctest.Wait()
+		}
+		if got := time.Since(began); got != minRound {
+			t.Errorf("got the second handshake after %v, want %v", got, minRound)
+		}
+		time.Sleep(time.Minute) // the pacer's goroutine ends
 	})
 }
