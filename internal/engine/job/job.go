@@ -215,7 +215,7 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 	}
 	if err != nil {
 		cure := shell.Command("jobs forget", []string{j.Name})
-		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
+		return keys.Run{}, false, fmt.Errorf(`job %q: %w: %w; if that is a mistake, run "%s"`, j.Name, ErrInvalidTick, err, cure)
 	}
 
 	if (last.AtMostOnce || j.AtMostOnce) && last.MayHaveForgotten(j.Tick) {
