@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // A login by certificate is valid only at the member that checked the certificate. The console still
@@ -153,4 +154,14 @@ func TestLoginsShareNoSurvey(t *testing.T) {
 		}
 		return strings.Contains(limited, "1 responding, 2 unknown") && strings.Contains(full, "3 of 3 responding")
 	})
+}
+
+func TestTokensShareNoSurvey(t *testing.T) {
+	c := &Console{}
+	cacheFor := func(token string) *surveyCache {
+		return c.surveyCacheFor(outgoing.WithCaller(t.Context(), outgoing.Caller{Token: token}))
+	}
+	if first, other, again := cacheFor("a"), cacheFor("b"), cacheFor("a"); first == other || first != again {
+		t.Errorf("got the caches %p, %p and %p for the tokens a, b and a, want one for each token", first, other, again)
+	}
 }
