@@ -74,6 +74,7 @@ func TestFindByName(t *testing.T) {
 		{"/lock?name=accounts/4217+", "h1", `"accounts/4217 " is free`},
 		{"/history?of=accounts/4217%E2%80%8B", "h1", "for the lock accounts/4217 "},
 		{"/lock?name=accounts/4217+", `#events a[href*="exact=1&of=accounts%2F4217+"]`, "Full history"},
+		{"/lock?name=two++spaces", ".facts", "fencelock inspect 'two  spaces'"},
 		{"/lock?name=-dash", ".facts", "fencelock inspect -- -dash"},
 		{"/lock?name=-dash&kind=semaphore", ".facts", "fencelock semaphore -- -dash"},
 		{"/lock?name=accounts", ".related", "It is a prefix of 1 name that is in use."},
