@@ -121,10 +121,7 @@ func problems(s *snapshot) []problem {
 			Summary: "The store is full: no lock can be acquired",
 			Impact: "The quota was reached on " + strings.Join(raised, ", ") + ". " +
 				"Records cannot be written either. Holders can still renew and release their locks.",
-			Steps: []step{{
-				"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
-				"fencelock store usage",
-			}},
+			Steps: fullStoreSteps(s.members),
 		})
 	}
 
@@ -161,6 +158,27 @@ func problems(s *snapshot) []problem {
 	return append(list, versionProblems(s.members)...)
 }
 
+// fullStoreSteps says how to end the NOSPACE alarm.
+func fullStoreSteps(members []member) []step {
+	const purge = "purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear."
+	if !anyHasRoom(members) {
+		return []step{{capitalize(purge), "fencelock store usage"}}
+	}
+	return []step{
+		{"The data fits at least one member’s quota. Check that all members are running, and have the same quota.", "fencelock status"},
+		{"Then clear the alarm.", "fencelock alarm clear"},
+		{"Only if that finds too little room, " + purge, "fencelock store usage"},
+	}
+}
+
+// anyHasRoom reports whether the data fits the quota of a member that has answered. All members have the same data, so nothing
+// may need to be purged: the alarm may come from a quota that has since been raised, or that the viewer cannot see.
+func anyHasRoom(members []member) bool {
+	return slices.ContainsFunc(members, func(m member) bool {
+		return m.Quota > 0 && float64(m.DBInUse) <= (1-admin.MinFree)*float64(m.Quota)
+	})
+}
+
 // quotaProblems returns a problem if the members that have answered have different quotas.
 func quotaProblems(members []member, full bool) []problem {
 	quotas := admin.DifferentQuotas(statesOf(members))
@@ -174,7 +192,8 @@ func quotaProblems(members []member, full bool) []problem {
 		Steps:   []step{{"Raise --quota where it is lower, and restart those members one at a time.", "fencelock status"}},
 	}
 	if full {
-		p.Impact += " The store is full, so no lock can be acquired."
+		p.Summary = "No lock can be acquired, and the members’ quotas differ: " + quotas
+		p.Impact += " The store is full."
 		p.Steps = append(p.Steps, step{"Then clear the alarm. You may not need to purge anything.", "fencelock alarm clear"})
 	}
 	return []problem{p}

@@ -1,9 +1,12 @@
 package console
 
 import (
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
@@ -49,9 +52,28 @@ func TestQuotaThatDiffers(t *testing.T) {
 
 	c.SetFull(t, true)
 	require.Eventually(t, time.Minute, 100*time.Millisecond, "the quotas come before the alarm and its member", func() bool {
-		return strings.Contains(awaitPage(t, s, "/cluster", "The quota was reached on m0."), "<h1>The members’ quotas differ: "+quotas)
+		page := awaitPage(t, s, "/cluster", "The quota was reached on m0.")
+		return strings.Contains(page, "<h1>No lock can be acquired, and the members’ quotas differ: "+quotas)
 	})
 	wantNoText(t, awaitPage(t, s, "", quotas), "store purge")
+}
+
+// The viewer cannot see the member with the low quota, or that quota has been raised.
+func TestPurgingComesFirstOnlyWithoutRoom(t *testing.T) {
+	for inUse, want := range map[int64]string{4 << 20: "fencelock status", 64 << 20: "fencelock store usage"} {
+		state := admin.State{Reachable: true, LeaderID: 1, DBSize: 64 << 20, DBInUse: inUse, Quota: 64 << 20}
+		state.Alarms = []admin.Alarm{{Type: etcdserverpb.AlarmType_NOSPACE, Member: "unasked"}}
+		s := &snapshot{members: []member{{Up: true, State: state}, {Up: true}}}
+		if got := problems(s)[0].Steps[0].Command; got != want {
+			t.Errorf("with %d bytes in use: got %q first, want %q", inUse, got, want)
+		}
+
+		var banner strings.Builder
+		require.NoError(t, templates().ExecuteTemplate(&banner, "banners", newFrame(httptest.NewRequest("GET", Path, nil), s)))
+		if _, got, _ := strings.Cut(banner.String(), "<code>"); !strings.HasPrefix(got, want) {
+			t.Errorf("with %d bytes in use: got %s, want %q first", inUse, &banner, want)
+		}
+	}
 }
 
 func TestDiskThatIsNearlyFull(t *testing.T) {

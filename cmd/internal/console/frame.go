@@ -23,11 +23,13 @@ type frame struct {
 	Stuck int  // the number of stuck locks
 	Full  bool // the NOSPACE alarm is active
 
-	Quotas string // which members have which quota, if they differ
+	Quotas  string // which members have which quota, if they differ
+	HasRoom bool   // see anyHasRoom
 
 	// These are set only during an outage.
 	Fault  string // why the locks cannot be read
 	Age    string // how old the last known state is
+	Read   string // when that state was read
 	Unread bool   // there is no last known state
 
 	// These count the members, and are zero if the members are unknown.
@@ -49,6 +51,7 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		Stuck:   s.stuck,
 		Full:    s.storeFull(),
 		Quotas:  admin.DifferentQuotas(statesOf(s.members)),
+		HasRoom: anyHasRoom(s.members),
 		All:     len(s.members),
 	}
 
@@ -56,6 +59,9 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		f.Fault = outageProblem(s.members).Summary + "."
 		f.Age = s.describeAge()
 		f.Unread = s.read.IsZero()
+		if !f.Unread {
+			f.Read = clock(s.read, s.at) + s.read.Format(" MST")
+		}
 	}
 
 	for _, m := range s.members {

@@ -86,9 +86,12 @@ function markAsOld(cause) {
   const time = document.querySelector(".live time")
   if (!time) return // the page says nothing that can change
 
+  // During an outage, the locks on a page are older than its last update.
+  const read = document.querySelector("header").dataset.read ?? time.textContent
+
   const notice = document.querySelector(".lost") ?? document.createElement("p")
   notice.className = "lost"
-  notice.textContent = `Not live: ${cause}. Showing the state as of ${time.textContent}.`
+  notice.textContent = `Not live: ${cause}. Showing the state as of ${read}.`
 
   const main = document.querySelector("main")
   main.before(notice)

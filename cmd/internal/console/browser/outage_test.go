@@ -47,6 +47,13 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 	b.awaitText("#outage", "No quorum")
 	b.awaitTrue(fmt.Sprint("Date.now() > ", expired.UnixMilli()))
 
+	// If the console fails too, the notice gives the time of the last read, and not of the last update.
+	b.awaitTrue(`(() => {
+		markAsOld("of a test")
+		const [, read] = document.querySelector("#outage").textContent.match(/ from ([^,]+),/)
+		return document.querySelector(".lost").textContent.includes("as of " + read)
+	})()`)
+
 	b.click("#outage a")
 	b.awaitText(".todo", "Start m1 and m2")
 	for _, page := range []struct{ name, path, selector, text string }{
