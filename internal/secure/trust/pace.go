@@ -15,7 +15,7 @@ import (
 // the handshakes in progress would not do: they mostly wait for their clients, and much of a newcomer's cost comes afterwards.
 //
 // So handshakes wait in a pacer, where they cost nothing, and begin in rounds. After each round, the pacer measures how long a
-// goroutine has to wait for a processor. While that is short, the rounds grow, and otherwise they shrink and the pacer rests.
+// goroutine has to wait for a processor. While that is short, the rounds grow, and otherwise they shrink.
 // That needs no estimate of a handshake's cost or of the machine's speed.
 //
 // Holders that reconnect wait here too, because nothing tells them from newcomers before their handshakes. So the pacer must not
@@ -28,15 +28,21 @@ const (
 	// maxDelay is how long a goroutine may wait for a processor. A renewal then takes well under a second.
 	maxDelay = 50 * time.Millisecond
 
-	// After a longer delay, the pacer sleeps for the length of that delay, but at most for maxRest.
+	// maxFairQueue is how many handshakes are served in the order of their arrival. A tenth of a core needs seconds for that many.
+	maxFairQueue = 128
+
+	// maxRest limits the pause after a late round.
 	maxRest = time.Second
 
 	// maxHandshakeWait is the time that a member allows for a handshake.
 	maxHandshakeWait = 2 * time.Minute
 )
 
-// pacer decides when handshakes begin. The newest goes first, because its client is the least likely to give up before it
-// is done. Its goroutine runs only while handshakes wait, and for one more round.
+// pacer decides when handshakes begin. Its goroutine runs only while handshakes wait, and for one more round.
+//
+// The oldest goes first, or a few clients that keep reconnecting could starve a holder. But in a long queue, every client
+// would give up before its turn, and a holder would wait for a whole burst of newcomers. So there the newest goes first, and
+// each late round is followed by a pause of the same length, in which the member finishes with the clients that it has admitted.
 type pacer struct {
 	yield func() // lets the goroutines run that are waiting for a processor
 
@@ -71,7 +77,7 @@ func (p *pacer) run() {
 	processors := runtime.GOMAXPROCS(0)
 	for size := processors; p.anyWaiting(); {
 		begun := 0
-		for begun < size && p.beginNewest() {
+		for begun < size && p.beginNext() {
 			begun++
 		}
 
@@ -79,13 +85,23 @@ func (p *pacer) run() {
 		time.Sleep(minRound)
 		p.yield() // a goroutine that a timer wakes skips the queue
 
-		if delay := time.Since(due); delay <= maxDelay {
+		delay := time.Since(due)
+		if delay <= maxDelay {
 			size = begun + processors
-		} else {
-			size = max(begun/2, 1)
+			continue
+		}
+
+		size = max(begun/2, 1)
+		if p.queueIsLong() {
 			time.Sleep(min(delay, maxRest))
 		}
 	}
+}
+
+func (p *pacer) queueIsLong() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.waiting) > maxFairQueue
 }
 
 // anyWaiting refuses the handshakes that have waited for too long, and reports whether any is left. If not, run must end.
@@ -104,13 +120,17 @@ func (p *pacer) anyWaiting() bool {
 	return p.running
 }
 
-// beginNewest begins the newest handshake whose client is still there, and reports whether there was one.
-func (p *pacer) beginNewest() bool {
+// beginNext begins the next handshake whose client is still there, and reports whether there was one.
+func (p *pacer) beginNext() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for len(p.waiting) > 0 {
-		h := p.waiting[len(p.waiting)-1]
-		p.waiting = slices.Delete(p.waiting, len(p.waiting)-1, len(p.waiting))
+		next := 0
+		if len(p.waiting) > maxFairQueue {
+			next = len(p.waiting) - 1
+		}
+		h := p.waiting[next]
+		p.waiting = slices.Delete(p.waiting, next, next+1)
 
 		alive := tcp.Peek(h.conn) != tcp.End
 		h.begin <- alive

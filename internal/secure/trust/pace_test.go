@@ -56,12 +56,11 @@ func arrive(p *pacer, conns ...net.Conn) []turn {
 	return turns
 }
 
-// rounds returns the turns of handshakes that begin in rounds of these sizes, a time apart: the first handshake, and then the newest.
+// rounds returns the turns of handshakes that begin in rounds of these sizes, a time apart.
 func rounds(apart time.Duration, sizes ...int) (turns []turn) {
 	for i, size := range sizes {
 		turns = append(turns, slices.Repeat([]turn{{time.Duration(i) * apart, true}}, size)...)
 	}
-	slices.Reverse(turns[1:])
 	return turns
 }
 
@@ -70,10 +69,9 @@ func TestPace(t *testing.T) {
 		delay time.Duration
 		want  []turn
 	}{
-		"an idle member":    {0, rounds(minRound, 1, 3, 5, 7)},
-		"a busy one":        {maxDelay, rounds(minRound+maxDelay, 1, 3, 5, 7)},
-		"one that is late":  {2 * maxDelay, rounds(minRound+4*maxDelay, 1, 1, 1, 1)},
-		"one that is stuck": {5 * maxRest, rounds(minRound+6*maxRest, 1, 1, 1, 1)},
+		"an idle member":   {0, rounds(minRound, 1, 3, 5, 7)},
+		"a busy one":       {maxDelay, rounds(minRound+maxDelay, 1, 3, 5, 7)},
+		"one that is late": {2 * maxDelay, rounds(minRound+2*maxDelay, 1, 1, 1, 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := slowScheduler(t, c.delay)
@@ -107,11 +105,26 @@ func TestRoundsShrinkAfterADelay(t *testing.T) {
 	})
 }
 
+func TestLongQueue(t *testing.T) {
+	const delay = 2 * maxDelay
+	p := slowScheduler(t, delay)
+	synctest.Test(t, func(t *testing.T) {
+		inTurn := rounds(minRound+delay, slices.Repeat([]int{1}, 1+maxFairQueue+2)...)
+		for i := range inTurn {
+			inTurn[i].after += time.Duration(min(i, 2)) * delay // two rounds end while the queue is long
+		}
+		want := slices.Concat(inTurn[:1], inTurn[3:], inTurn[2:3], inTurn[1:2])
+		if got := arrive(p, make([]net.Conn, len(want))...); !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	})
+}
+
 func TestHandshakesDoNotWaitForEver(t *testing.T) {
-	const round = minRound + 50*time.Second + maxRest
+	const round = minRound + 50*time.Second
 	p := slowScheduler(t, 50*time.Second)
 	synctest.Test(t, func(t *testing.T) {
-		want := []turn{{0, true}, {3 * round, false}, {3 * round, false}, {2 * round, true}, {round, true}}
+		want := []turn{{0, true}, {round, true}, {2 * round, true}, {3 * round, false}, {3 * round, false}}
 		if got := arrive(p, make([]net.Conn, 5)...); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
@@ -127,11 +140,11 @@ func TestAbandonedHandshakeTakesNoTurn(t *testing.T) {
 	defer abandoned.Close()
 	require.Must(io.ReadAll(abandoned))(t)
 
-	const round = minRound + 2*maxRest
-	p := slowScheduler(t, maxRest)
+	const round = minRound + time.Second
+	p := slowScheduler(t, time.Second)
 	synctest.Test(t, func(t *testing.T) {
-		want := []turn{{0, true}, {round, true}, {round, false}}
-		if got := arrive(p, nil, nil, abandoned); !slices.Equal(got, want) {
+		want := []turn{{0, true}, {round, false}, {round, true}}
+		if got := arrive(p, nil, abandoned, nil); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 	})
