@@ -31,7 +31,7 @@ func (m *Member) checkJoiningQuota(running []int64) error {
 	}
 
 	if lowest := slices.Min(known); m.cfg.Quota < lowest {
-		return fmt.Errorf("its quota is %s, but the running members have at least %s, so it could stop the whole cluster; "+
+		return fmt.Errorf("its quota is %s, but the members that report theirs have at least %s, so it could stop the whole cluster; "+
 			"start it with %s", input.SizeText(m.cfg.Quota), input.SizeText(lowest), quotaSetting(lowest))
 	}
 	return nil
