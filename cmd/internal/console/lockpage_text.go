@@ -247,8 +247,9 @@ func (p *lockPage) BreakText() breakText {
 func successorWarning(next diagnose.Claim) string {
 	switch {
 	case next.RenewalLag() > 0:
-		return "It has stopped renewing its session, so it may be paused, dead or disconnected. It would still take this holder’s place, " +
-			"and keep it until its claim expires in " + longDuration(timeLeft(next)) + "."
+		left := longDuration(timeLeft(next))
+		return "It has stopped renewing its session, so it may be paused, dead or disconnected. " +
+			"It would still take this holder’s place, and keep it until its claim expires in " + left + "."
 	case next.Stale(), next.Unchecked():
 		return next.DescribeSession()
 	}

@@ -159,7 +159,9 @@ func events(pages []history.Page, after int64) []history.Event {
 		for ; len(all) > 0 && order(all[0], e) == 0; all = all[1:] {
 			seen = better(seen, sighting{all[0].Time, all[0].Late})
 			e.Owner = cmp.Or(e.Owner, all[0].Owner) // a member may have forgotten whose write was refused
-			if len(e.Labels)+e.MoreLabels == 0 {    // an older version records none for a loss
+
+			// The files that an earlier release has stored have no labels on a loss, but another member's may.
+			if len(e.Labels) == 0 && e.MoreLabels == 0 {
 				e.Labels, e.MoreLabels = all[0].Labels, all[0].MoreLabels
 			}
 		}
